@@ -24,13 +24,13 @@ fn failure_reply(error: &Error) -> RespReply {
         ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),
+        ErrorKind::DataLost => Failure::DataLost(error.to_string()),
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             return value_too_large(bytes_max);
         }
         ErrorKind::KeyTooLarge => Failure::Other(format!("ERR {error}; see key_bytes_max")),
         ErrorKind::EmptyKey
         | ErrorKind::ValueTooLarge
-        | ErrorKind::DataLost
         | ErrorKind::ReservedKey
         | ErrorKind::TooManyTtls
         | ErrorKind::InvalidRequest

@@ -13,6 +13,8 @@ pub enum Failure {
     Unknown(String),
     /// A full server or a quota has refused the command, which had no effect.
     OutOfSpace(String),
+    /// The keys are damaged or lost until they are repaired. The command had no effect.
+    DataLost(String),
     /// The access rules do not allow the command.
     Denied(String),
     /// `EXEC` did not run, because one of its commands could not be queued.
@@ -36,6 +38,7 @@ impl fmt::Display for Failure {
             Failure::NoEffect(cause) => write!(f, "TRYAGAIN {cause}"),
             Failure::Unknown(cause) => write!(f, "UNCERTAIN {cause}"),
             Failure::OutOfSpace(cause) => write!(f, "OOM {cause}"),
+            Failure::DataLost(cause) => write!(f, "ERR {cause}"),
             Failure::Denied(cause) => write!(f, "NOPERM {cause}"),
             Failure::Discarded => {
                 f.write_str("EXECABORT Transaction discarded because of previous errors.")
@@ -59,6 +62,7 @@ mod tests {
             (Failure::NoEffect(cause()), "TRYAGAIN cause", true),
             (Failure::Unknown(cause()), "UNCERTAIN cause", true),
             (Failure::OutOfSpace(cause()), "OOM cause", false),
+            (Failure::DataLost(cause()), "ERR cause", false),
             (Failure::Denied(cause()), "NOPERM cause", false),
             (Failure::Other("TRYAGAIN cause".to_owned()), "TRYAGAIN cause", false),
         ] {

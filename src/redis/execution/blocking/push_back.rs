@@ -74,14 +74,14 @@ impl PushBack {
 fn should_retry(failure: &Failure, is_draining: bool) -> bool {
     match failure {
         Failure::NoEffect(_) => true,
-        Failure::OutOfSpace(_) => !is_draining,
+        Failure::OutOfSpace(_) | Failure::DataLost(_) => !is_draining,
         Failure::Unknown(_) | Failure::Denied(_) | Failure::Discarded | Failure::Other(_) => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: only a push that had no effect is retried, and a full cluster does not delay a drain.
+    //! Goal: only a push that had no effect is retried, and no lasting refusal delays a drain.
     //! Method: one failure of each kind.
 
     use super::*;
@@ -91,6 +91,7 @@ mod tests {
         for (failure, expected) in [
             (Failure::NoEffect(String::new()), [true, true]),
             (Failure::OutOfSpace(String::new()), [true, false]),
+            (Failure::DataLost(String::new()), [true, false]),
             (Failure::Unknown(String::new()), [false, false]),
             (Failure::Denied(String::new()), [false, false]),
             (Failure::Other("TRYAGAIN".to_owned()), [false, false]),
