@@ -163,6 +163,12 @@ impl World {
     fn dial_failed(&mut self, node: Node, process: Process, target: Target) {
         let longest = self.network.settings.reconnect_max;
         let pause = self.rng.span(Span::from_millis(10), longest.max(Span::from_millis(10)));
+        let now = self.now();
+        if let (Node::Server(server), Target::Peer(peer)) = (node, target)
+            && let Some(running) = self.running_mut(server)
+        {
+            running.unreachable.on_dial_failed(peer, now);
+        }
         match (node, target) {
             (Node::Client(client), Target::Server(peer)) => {
                 let at = self.now() + pause;
@@ -299,6 +305,11 @@ impl World {
             }
         };
         if let Target::Peer(peer) = target {
+            if let Node::Server(server) = dialler.node
+                && let Some(running) = self.running_mut(server)
+            {
+                running.unreachable.on_connected(peer);
+            }
             let features = Input::Worker(WorkerInput::PeerFeatures { peer, features: FEATURES });
             self.deliver_input(dialler.node, dialler.process, features);
         }

@@ -12,6 +12,7 @@
 
 pub mod calls;
 mod connections;
+pub mod unreachable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

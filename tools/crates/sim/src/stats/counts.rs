@@ -36,6 +36,7 @@ named_enum! {
         IdleWorkers = "idle_workers",
         /// Requests to drain, scale, or change the number of replicas.
         Moves = "moves",
+        UnreachablePeerReports = "unreachable_peer_reports",
         /// Takeovers by a standby that shares the store.
         Takeovers = "takeovers",
         /// Terms that a majority has elected after the first one.

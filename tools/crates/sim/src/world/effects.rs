@@ -127,7 +127,10 @@ impl World {
         let node = Node::Server(server);
         match effect {
             WorkerEffect::Connect { peer, .. } => self.want(node, Target::Peer(peer)),
-            WorkerEffect::Disconnect { peer } => self.unwant(node, Target::Peer(peer)),
+            WorkerEffect::Disconnect { peer } => {
+                self.unwant(node, Target::Peer(peer));
+                self.on_peer_unwanted(server, peer);
+            }
             WorkerEffect::CloseLink { link, reason } => {
                 self.record(Fact::Accused { process, reason });
                 self.close(link, node);

@@ -89,6 +89,12 @@ pub enum Event {
         process: Process,
         peer: Member,
     },
+    /// A server dials a peer that it has reported as unreachable.
+    PeerTest {
+        server: ServerId,
+        process: Process,
+        peer: Member,
+    },
     /// A connection attempt reaches the other side.
     Accept {
         link: LinkId,
@@ -486,6 +492,7 @@ impl World {
             Event::DialFailed { client, process, peer } => {
                 self.client_dial_failed(client, process, peer);
             }
+            Event::PeerTest { server, process, peer } => self.test_peer(server, process, peer),
             Event::Accept { link } => self.accept(link),
             Event::Up { link } => self.up(link),
             Event::Down { link, side } => self.down(link, side),

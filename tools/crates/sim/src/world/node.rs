@@ -25,6 +25,7 @@ use crate::clients::ClientProcess;
 use crate::invariants::ages_persisted::UnsavedAges;
 use crate::majority::driver::MetaserverInput;
 use crate::network::calls::Caller;
+use crate::network::unreachable::UnreachablePeers;
 use crate::oracle::primary_only::Uncommitted;
 use crate::storage::backpressure::ChunksWhilePaused;
 use crate::storage::meta_disk::{MetaDisk, StateDirectory};
@@ -93,6 +94,7 @@ pub struct ServerProcess {
     pub member: Option<Member>,
     pub view: View,
     pub wanted: Wanted,
+    pub unreachable: UnreachablePeers,
     /// Unanswered requests, as their clients sent them.
     pub unanswered: BTreeMap<RequestHandle, Request>,
     /// Unanswered writes whose clients have disconnected. The worker may still acknowledge them.

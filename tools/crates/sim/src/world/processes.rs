@@ -20,6 +20,7 @@ use tandem_replication::worker::{Worker, WorkerIdentitySource, WorkerSettings};
 use tandem_store::MemoryEngine;
 
 use super::node::{Input, MetaProcess, ProcessTriggers, ServerProcess, Target};
+use crate::network::unreachable::UnreachablePeers;
 use crate::oracle::Fact;
 use crate::oracle::primary_only::Uncommitted;
 use crate::stats::counts::Count;
@@ -117,6 +118,7 @@ impl World {
             member: None,
             view: View::default(),
             wanted: BTreeMap::new(),
+            unreachable: UnreachablePeers::default(),
             unanswered: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             read_arrivals: BTreeMap::new(),
