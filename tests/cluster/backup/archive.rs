@@ -98,7 +98,8 @@ fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]
     // Only a restore by timestamp is always of the requested time.
     let is_by_timestamp = at.is_multiple_of(2);
     let options: &[&str] = if is_by_timestamp { &["--by-timestamp"] } else { &[] };
-    let restored = unix_ms(&restore_ordered(other, archive, &moment.to_string(), options)["at"]);
+    let result = restore_ordered(other, archive, &moment.to_string(), options);
+    let restored = unix_ms(&result["at"]);
     assert!(restored == at || restored < at && !is_by_timestamp, "{restored} instead of {at}");
     let at = restored;
     let session = client(other).session();
@@ -112,6 +113,14 @@ fn check(other: &TestCluster, archive: &Path, at: u64, written: &[Vec<[u64; 2]>]
     }
     let left = served(session.measure("lasting an hour")).expires_in;
     assert!(left.is_some_and(|it| it < Duration::from_secs(3_600)), "{left:?}");
+
+    let counters = || {
+        let keys = (0..written.len()).flat_map(|writer| pair(writer as u16));
+        Vec::from_iter(keys.map(|key| read_number(&session, &key)))
+    };
+    let (before, selected_by) = (counters(), result["selected_by"].as_str().expect("a time"));
+    let again = restore_ordered(other, archive, selected_by, &[options, &["--over"]].concat());
+    assert_eq!((&again["at"], counters()), (&result["at"], before), "--at {selected_by}");
 }
 
 pub fn archiving(cluster: &TestCluster, archive: &Path, options: &[&str]) -> Child {
