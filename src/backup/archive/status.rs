@@ -62,8 +62,9 @@ impl LimitStatus {
         });
         let exceeded = self.is_exceeded.then(|| {
             format!(
-                "the archive cannot stay within {limit}: it needs room for the next base backup, \
-                 and for the newest intact segment of this and any previous cluster; {remedy}"
+                "the archive cannot stay within {limit} at present: it needs room for the next \
+                 base backup, and for the newest intact segment of this and any previous cluster; \
+                 if this persists after the next base backup, {remedy}"
             )
         });
         let full = self.is_disk_full.then(|| {

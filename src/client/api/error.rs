@@ -315,7 +315,10 @@ fn timed_out(waiting: Waiting) -> &'static str {
     match waiting {
         Waiting::Primary => "timed out looking for the key set's primary (check `tandem status`)",
         Waiting::Link => "timed out connecting to the key set's primary",
-        Waiting::Answer => "timed out waiting for a response from the key set's primary",
+        Waiting::Answer => {
+            "timed out waiting for a response from the key set's primary (it may be overloaded or \
+             unreachable, or a large transaction may have locked the keys)"
+        }
         Waiting::Turn => "timed out retrying after a temporary error",
     }
 }
