@@ -213,7 +213,9 @@ fn explain(refusal: ClusterRefusal) -> String {
         ClusterRefusal::CannotReceive { server, reason } => {
             let reason = match reason {
                 ReceiverRefusal::HasReplica => "it has one already",
-                ReceiverRefusal::Inactive => "it is unknown, down, drained or a spare",
+                ReceiverRefusal::Down => "it is down or shutting down",
+                ReceiverRefusal::Drained => "it is drained",
+                ReceiverRefusal::Spare => "it is a spare",
                 ReceiverRefusal::NoSpace => "its usage would exceed `space_high`",
                 ReceiverRefusal::SameZone => "another replica is in its zone",
                 ReceiverRefusal::CopyStalled => {

@@ -115,6 +115,9 @@ impl Placement {
             return ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server: from });
         }
         let is_new = old.contains(&from);
+        if is_new && !cx.registry.is_listed(to) {
+            return ClusterAnswer::Refused(ClusterRefusal::UnknownServer(to));
+        }
         if is_new && let Some(reason) = self.check_receiver(cx.state(), repair, wanted) {
             return ClusterAnswer::Refused(ClusterRefusal::CannotReceive { server: to, reason });
         }
@@ -146,8 +149,12 @@ impl Placement {
         let is_cut_off = |&other| repair.links().is_cut(state, ServerPair::new(other, to));
         Some(if target.contains(&to) {
             ReceiverRefusal::HasReplica
-        } else if state.available(to).is_none() || !self.is_active(state, to) {
-            ReceiverRefusal::Inactive
+        } else if state.available(to).is_none() {
+            ReceiverRefusal::Down
+        } else if !state.is_eligible(to) {
+            ReceiverRefusal::Drained
+        } else if !self.is_active(state, to) {
+            ReceiverRefusal::Spare
         } else if !shares.of(to).is_some_and(|share| shares.fits(share, set, SpaceLevel::High)) {
             ReceiverRefusal::NoSpace
         } else if self.zones.conflicts(to, &others) && !self.zones.conflicts(from, &others) {

@@ -194,12 +194,15 @@ fn an_impossible_move_is_refused_and_a_stalled_one_is_cancelled() {
     cluster.send(5, ToMeta::Space(full));
     for (to, reason) in [
         (1, ReceiverRefusal::HasReplica),
-        (9, ReceiverRefusal::Inactive),
         (5, ReceiverRefusal::NoSpace),
         (4, ReceiverRefusal::SameZone),
     ] {
         assert_eq!(cluster.ask(move_first(2, to)), refusal(to, reason));
     }
+    let unknown = ClusterRefusal::UnknownServer(ServerId(9));
+    assert_eq!(cluster.ask(move_first(2, 9)), ClusterAnswer::Refused(unknown));
+    cluster.ask(ClusterRequest::Drain { server: ServerId(5), drained: true });
+    assert_eq!(cluster.ask(move_first(2, 5)), refusal(5, ReceiverRefusal::Drained));
     let no_copy = ClusterRefusal::NoCopy { set: KeySet(0), server: ServerId(4) };
     assert_eq!(cluster.ask(move_first(4, 3)), ClusterAnswer::Refused(no_copy));
     cluster.fake(1).stalled_learners.insert(ServerId(3));

@@ -383,13 +383,15 @@ pub enum ClusterRefusal {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ReceiverRefusal {
     HasReplica,
-    /// It is down, drained or a spare.
-    Inactive,
+    /// It is not running, or is shutting down.
+    Down,
     NoSpace,
     /// Another replica is in its zone.
     SameZone,
     /// A copy from the primary to this server has just stalled (rule 80).
     CopyStalled,
+    Drained,
+    Spare,
 }
 
 /// The missing replicas of one server.
