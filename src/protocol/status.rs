@@ -47,7 +47,7 @@ pub struct SetStatus {
     pub set: KeySet,
     pub configuration: Option<Configuration>,
     pub state: SetState,
-    /// The key set has its full number of replicas.
+    /// The key set has its full number of replicas, and none of them is moving.
     pub redundant: bool,
     /// The primary serves requests, according to its heartbeat. If the metaserver does not reach
     /// the primary, the secondaries' leases count instead.

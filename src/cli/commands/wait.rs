@@ -95,9 +95,10 @@ impl ClientTask for Args {
                     return if self.health.exit_code { health } else { Ok(Exit::Success) };
                 }
                 Ok(status) => {
-                    (last, has_responded) = (Some(status::summary(&status)), true);
+                    let overview = Overview { status, ..Overview::default() };
+                    (last, has_responded) = (Some(status::summary(&overview)), true);
                     if self.health.exit_code {
-                        exit = status::health(&Overview { status, ..Overview::default() });
+                        exit = status::health(&overview);
                     }
                 }
                 Err(failure) if context.client.revocation().is_some() => return Err(failure),
@@ -112,7 +113,7 @@ impl ClientTask for Args {
         // Only the overview distinguishes a handover from an outage.
         if exit == Exit::KeySetsUnavailable
             && let Ok(overview) = block_on(status::fetch(context, EXPLANATION_TIMEOUT))
-            && status::health(&overview) == Exit::UnderReplicated
+            && status::health(&overview) != Exit::KeySetsUnavailable
         {
             exit = Exit::UnderReplicated;
         }

@@ -27,8 +27,8 @@ use tandem_protocol::status::SetStatus;
 use tandem_protocol::view::SetState;
 use tandem_server::Exit;
 use tandem_server::status::integrity::{damaged_replicas, failing_sets};
-use tandem_server::status::is_available;
 use tandem_server::status::reachability::has_unreachable_primary;
+use tandem_server::status::{is_available, is_under_replicated};
 
 pub use tandem_server::status::is_ready;
 pub use tandem_server::status::json::{self, overview as json};
@@ -42,10 +42,10 @@ pub fn health(overview: &Overview) -> Exit {
     let is_served = |it: &SetStatus| it.state == SetState::Available && is_available(overview, it);
     if sets.is_empty() || !sets.iter().all(is_served) || has_unreachable_primary(overview) {
         Exit::KeySetsUnavailable
-    } else if sets.iter().all(|it| it.redundant) {
-        damage_health(overview)
-    } else {
+    } else if sets.iter().any(|it| is_under_replicated(overview, it)) {
         damage_health(overview).max(Exit::UnderReplicated)
+    } else {
+        damage_health(overview)
     }
 }
 

@@ -8,7 +8,11 @@ pub fn table(report: &CausesReport) -> String {
     let mut text = String::new();
     // Writing to a string does not fail.
     for server in &report.stopped {
-        let _ = writeln!(text, "server {}: stopped gracefully and HAS NOT RETURNED", server.0);
+        let _ = writeln!(
+            text,
+            "server {}: stopped gracefully, and has not started again yet",
+            server.0
+        );
     }
     if !report.planned.is_empty() {
         text.push_str("\nplanned work  server  replicas  state\n");

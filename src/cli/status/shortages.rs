@@ -7,9 +7,10 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRequest, Overview, ReplicaShortage, ShortageAction,
 };
 use tandem_protocol::status::{ServerState, ServerStatus};
+use tandem_protocol::types::KeySet;
 use tandem_server::Exit;
 use tandem_server::status::hosts::DownHost;
-use tandem_server::status::obstacles;
+use tandem_server::status::{is_moving, obstacles};
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -40,8 +41,17 @@ pub fn explain(context: &CommandContext, within: Duration) -> String {
 /// The hosts that are down, the missing replicas, and the obstacles.
 pub fn section(overview: &Overview) -> String {
     let mut shortages = overview.shortages.clone();
+    let mut moves = String::new();
+    let is_move = |set: &mut KeySet| {
+        overview.status.sets.get(usize::from(set.0)).is_some_and(|it| is_moving(overview, it))
+    };
     for shortage in shortages.iter_mut().filter(|it| it.next == ShortageAction::Copied) {
         shortage.sets.retain(|&set| !obstacles::is_blocked(overview, set));
+        let moving = shortage.sets.extract_if(.., is_move).count();
+        if moving > 0 {
+            let replicas = counted(moving, "replica");
+            moves += &format!("\nserver {}: receiving {replicas} in a move\n", shortage.server.0);
+        }
     }
     shortages.retain(|shortage| !shortage.sets.is_empty());
     let mut text = String::new();
@@ -49,6 +59,7 @@ pub fn section(overview: &Overview) -> String {
         text += &format!("\n{}. {}\n", host.summary(), host.remedy(overview));
     }
     text += &table_with_servers(&shortages, &overview.status.servers);
+    text += &moves;
     for (summary, remedy) in obstacles::unexplained(overview).map(obstacles::describe) {
         text += &format!("\n{summary} {remedy}\n");
     }

@@ -6,13 +6,14 @@ use std::time::Duration;
 use tandem_protocol::message::{ElasticReport, MetaserverSpace, Overview, ProcessExit};
 use tandem_protocol::records::Recovery;
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
-use tandem_protocol::status::{SetStatus, Status};
+use tandem_protocol::status::SetStatus;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use tandem_server::safety::ETCD_REMEDY;
 use tandem_server::status::{
-    CLOCK_SKEW_REMEDY, CertificateStatusReport, is_in_etcd, obstacles, resource, set_state, step,
+    CLOCK_SKEW_REMEDY, CertificateStatusReport, is_in_etcd, is_moving, is_under_replicated,
+    obstacles, resource, set_state, step,
 };
 
 use super::{
@@ -37,7 +38,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
         text.push_str(&certificates::table(&certificates));
     }
     // Writing to a string does not fail.
-    let _ = write!(text, "\n{}\n", summary(status));
+    let _ = write!(text, "\n{}\n", summary(overview));
     text.push_str(&data_size::line(overview));
     text.push_str(&cluster::line(overview));
     text.push_str(&integrity::scrub_lines(overview));
@@ -104,12 +105,15 @@ fn unknown_lines(text: &mut String, overview: &Overview) {
 }
 
 /// Counts the key sets by state, in one line.
-pub fn summary(status: &Status) -> String {
-    let count = |wanted: fn(&SetStatus) -> bool| status.sets.iter().filter(|it| wanted(it)).count();
-    let mut line = counted(status.sets.len(), "key set");
+pub fn summary(overview: &Overview) -> String {
+    let sets = &overview.status.sets;
+    let count = |wanted: fn(&SetStatus) -> bool| sets.iter().filter(|it| wanted(it)).count();
+    let under_replicated = sets.iter().filter(|it| is_under_replicated(overview, it)).count();
+    let mut line = counted(sets.len(), "key set");
     let parts = [
         (count(|it| it.open), "open"),
-        (count(|it| it.redundant), "fully replicated"),
+        (sets.len() - under_replicated, "fully replicated"),
+        (count(|it| !it.redundant) - under_replicated, "moving"),
         (count(|it| it.state == SetState::Unborn), "not created"),
         (count(|it| it.state == SetState::Unavailable), "UNAVAILABLE"),
         (count(|it| it.state == SetState::Lost), "LOST"),
@@ -207,6 +211,13 @@ fn set_line(text: &mut String, overview: &Overview, it: &SetStatus) {
     let configuration = it.configuration.as_ref();
     let members = configuration.map(|it| it.members().map(|it| it.to_string()).collect());
     let members: Vec<String> = members.unwrap_or_default();
+    let replication = if is_under_replicated(overview, it) {
+        "  (under-replicated)"
+    } else if is_moving(overview, it) {
+        "  (moving)"
+    } else {
+        ""
+    };
     let _ = writeln!(
         text,
         "{:<5}  {:<11}  {:>5}  {}{}{}{}",
@@ -214,7 +225,7 @@ fn set_line(text: &mut String, overview: &Overview, it: &SetStatus) {
         set_state(it.state),
         configuration.map_or(0, |it| it.epoch.0),
         members.join(" "),
-        if it.redundant { "" } else { "  (under-replicated)" },
+        replication,
         if it.open { "" } else { "  (not open)" },
         data_size::contents(overview, it.set),
     );

@@ -2,14 +2,16 @@
 //! Method: a small status, healthy and with one defect at a time.
 
 use tandem_protocol::message::{
-    BlockedKeySets, MetaserverSpace, Obstacle, Overview, ProcessExit, ReplicaShortage, SetLoss,
-    ShortageAction, UnknownSection,
+    BlockedKeySets, ClusterDetails, MetaserverSpace, Obstacle, Overview, ProcessExit,
+    ReplicaShortage, SetLoss, ShortageAction, UnknownSection,
 };
 use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Incarnation, KeySet, Member, Op, RecoveryId, ServerId};
+use tandem_protocol::types::{
+    Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, RecoveryId, ServerId,
+};
 use tandem_protocol::view::SetState;
 
 use super::exit;
@@ -36,6 +38,49 @@ fn ready_means_every_key_set_is_open_and_fully_replicated() {
         let mut status = healthy();
         degrade(&mut status.sets[1]);
         assert!(!is_ready(&status));
+    }
+}
+
+#[test]
+fn a_moving_key_set_is_under_replicated_only_if_a_replica_is_down() {
+    let member = |id| Member { server: ServerId(id), incarnation: Incarnation(1) };
+    let server = |id| ServerStatus {
+        id: ServerId(id),
+        incarnation: Incarnation(1),
+        state: ServerState::Up,
+        primary_of: 0,
+        secondary_of: 0,
+        learner_of: 0,
+        process: 0,
+    };
+    let (loss_epoch, secondaries) = (LossEpoch::default(), vec![member(2)]);
+    let configuration =
+        Some(Configuration { loss_epoch, epoch: Epoch(1), primary: member(1), secondaries });
+    let sets = vec![SetStatus { configuration, redundant: false, ..set(0) }];
+    let next = ShortageAction::Copied;
+    let moving = Overview {
+        status: Status { servers: (1..=3).map(server).collect(), sets, ..Status::default() },
+        cluster_details: Some(ClusterDetails { replicas: 2, ..ClusterDetails::default() }),
+        shortages: vec![ReplicaShortage { server: ServerId(3), sets: vec![KeySet(0)], next }],
+        ..Overview::default()
+    };
+    assert_eq!((health(&moving), is_ready(&moving.status)), (Exit::Success, false));
+    let text = table(&moving, true);
+    assert!(text.contains("1 fully replicated, 1 moving") && text.contains("(moving)"), "{text}");
+    assert!(text.contains("server 3: receiving 1 replica") && !text.contains("rebuild"), "{text}");
+
+    let defects: [fn(&mut Overview); 4] = [
+        |it| it.status.servers[1].state = ServerState::Suspected,
+        |it| it.status.servers[1].incarnation = Incarnation(2),
+        |it| it.cluster_details.iter_mut().for_each(|it| it.replicas = 3),
+        |it| it.cluster_details = None,
+    ];
+    for degrade in defects {
+        let mut overview = moving.clone();
+        degrade(&mut overview);
+        assert_eq!(health(&overview), Exit::UnderReplicated);
+        let text = table(&overview, true);
+        assert!(text.contains("(under-replicated)") && text.contains("rebuilding"), "{text}");
     }
 }
 

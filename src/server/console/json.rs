@@ -76,7 +76,7 @@ fn key_set(overview: &Overview, it: &SetStatus, damaged: &[KeySet]) -> Value {
         SetState::Lost => "lost",
         _ if !status::is_available(overview, it) => "unavailable",
         _ if damaged.binary_search(&it.set).is_ok() => "damaged",
-        _ if !it.redundant => "under-replicated",
+        _ if status::is_under_replicated(overview, it) => "under-replicated",
         _ => "healthy",
     };
     let members = it.configuration.iter().flat_map(|it| it.members());

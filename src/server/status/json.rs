@@ -83,6 +83,7 @@ pub fn overview(overview: &Overview) -> Value {
                 "state": set_state(it.state),
                 "configuration": it.configuration.as_ref().map(configuration),
                 "redundant": it.redundant,
+                "under_replicated": super::is_under_replicated(overview, it),
                 "open": it.open,
                 "available": super::is_available(overview, it),
                 "data": key_set_size(overview, it.set),

@@ -10,11 +10,11 @@ pub mod reachability;
 mod servers;
 mod tolerance;
 
-use tandem_protocol::message::{MetaserverStatus, Overview};
+use tandem_protocol::message::{ClusterDetails, MetaserverStatus, Overview};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::{DataSize, Resource};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::types::{KeySet, Member, ServerId};
 use tandem_protocol::view::SetState;
 use time::OffsetDateTime;
 
@@ -35,6 +35,25 @@ pub fn is_ready(status: &Status) -> bool {
 /// Whether a key set is open, or only delays its requests for a moment, as in a handover.
 pub fn is_available(overview: &Overview, set: &SetStatus) -> bool {
     set.open || overview.paused_sets.binary_search(&set.set).is_ok()
+}
+
+/// Whether a key set has fewer running replicas than the replication factor. A key set that is
+/// moving is not ready, but keeps all its replicas until the new one is complete.
+pub fn is_under_replicated(overview: &Overview, set: &SetStatus) -> bool {
+    let is_running = |member: &Member| {
+        overview.status.servers.iter().any(|it| {
+            (it.id, it.incarnation) == (member.server, member.incarnation)
+                && matches!(it.state, ServerState::Up | ServerState::Leaving)
+        })
+    };
+    let running = || set.configuration.iter().flat_map(|it| it.members()).filter(is_running);
+    let is_enough = |it: &ClusterDetails| running().count() >= it.replicas.max(1).into();
+    !set.redundant && !overview.cluster_details.as_ref().is_some_and(is_enough)
+}
+
+/// Whether a key set has all its replicas, and is receiving another one.
+pub fn is_moving(overview: &Overview, set: &SetStatus) -> bool {
+    !set.redundant && !is_under_replicated(overview, set)
 }
 
 /// The key sets whose requests fail, including the lost ones.

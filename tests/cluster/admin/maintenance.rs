@@ -134,7 +134,7 @@ fn a_server_that_stops_and_does_not_return_is_visible() {
     operator.cluster.terminate(server, RECOVERY_TIMEOUT).expect("the process stops");
     operator.until("the stop", |it| it["servers"][1]["stopped"] == true);
     assert_eq!(operator.page()["servers"][1]["stopped"], true);
-    assert!(operator.run("status").contains("server 2: stopped gracefully and HAS NOT RETURNED"));
+    assert!(operator.run("status").contains("server 2: stopped gracefully, and has not started"));
     assert_eq!(operator.metric("tandem_server_up{server=\"2\"}"), 0.0);
     assert_eq!(operator.metric("tandem_servers_stopped"), 1.0);
 }

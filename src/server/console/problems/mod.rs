@@ -115,7 +115,7 @@ pub fn headline(overview: &Overview) -> String {
     let sets = &overview.status.sets;
     let all = counted(sets.len(), "key set");
     let unavailable = unavailable_sets(overview).count();
-    let short = sets.iter().filter(|it| !it.redundant).count();
+    let short = sets.iter().filter(|it| crate::status::is_under_replicated(overview, it)).count();
     let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
     let read_only = read_only_sets(overview).len();
     let damaged = crate::status::integrity::failing_sets(overview).len();

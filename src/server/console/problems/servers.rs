@@ -8,7 +8,7 @@ use tandem_protocol::types::{KeySet, ServerId};
 use super::Problem;
 use crate::console::counted;
 use crate::status::hosts::{DownHost, start_server};
-use crate::status::{ServerCondition, ServerSummary, obstacles, resource};
+use crate::status::{ServerCondition, ServerSummary, is_under_replicated, obstacles, resource};
 
 /// The servers of `hosts` have no problem of their own.
 pub fn find(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
@@ -111,7 +111,9 @@ fn blocked(blocked: &BlockedKeySets) -> Problem {
 /// Copies that restore redundancy. A copy for a fully replicated key set is planned work.
 fn rebuilding(overview: &Overview) -> Option<Problem> {
     let sets = &overview.status.sets;
-    let is_short = |set: &&KeySet| sets.get(usize::from(set.0)).is_some_and(|it| !it.redundant);
+    let is_short = |set: &&KeySet| {
+        sets.get(usize::from(set.0)).is_some_and(|it| is_under_replicated(overview, it))
+    };
     let is_copied = |it: &&ReplicaShortage| it.next == ShortageAction::Copied;
     let copies = overview.shortages.iter().filter(is_copied).flat_map(|it| &it.sets);
     let count =

@@ -195,7 +195,7 @@ impl MetricsSource for ClusterMetrics {
             "Key sets without a responsive primary",
             status::unavailable_sets(&overview).count() as f64,
         );
-        let missing = count(&|it| !it.redundant);
+        let missing = count(&|it| status::is_under_replicated(&overview, it));
         sheet.gauge(
             "key_sets_missing_copies",
             "Key sets with fewer replicas than configured",
