@@ -110,20 +110,21 @@ impl ClientTask for Args {
             }
             thread::sleep(metaserver::POLL_INTERVAL.min(deadline.since(clock::now()).into()));
         }
-        // Only the overview distinguishes a handover from an outage.
-        if exit == Exit::KeySetsUnavailable
-            && let Ok(overview) = block_on(status::fetch(context, EXPLANATION_TIMEOUT))
-            && status::health(&overview) != Exit::KeySetsUnavailable
-        {
-            exit = Exit::UnderReplicated;
+        let mut reason = last.unwrap_or_else(|| "the metaserver does not answer".to_owned());
+        // Only the overview distinguishes a handover from an outage, and a move from a repair.
+        match has_responded.then(|| block_on(status::fetch(context, EXPLANATION_TIMEOUT))) {
+            Some(Ok(overview)) => {
+                if exit == Exit::KeySetsUnavailable && status::health(&overview) != exit {
+                    exit = Exit::UnderReplicated;
+                }
+                if !status::is_ready(&overview.status) {
+                    reason = status::summary(&overview) + shortages::section(&overview).trim_end();
+                }
+            }
+            Some(Err(failure)) => reason += &format!("\nthe cause is unknown: {}", failure.message),
+            None => {}
         }
-        let mut message = format!(
-            "timed out waiting for the cluster to become ready: {}",
-            last.unwrap_or_else(|| "the metaserver does not answer".to_owned())
-        );
-        if has_responded {
-            message.push_str(&shortages::explain(context, EXPLANATION_TIMEOUT));
-        }
+        let message = format!("timed out waiting for the cluster to become ready: {reason}");
         Err(CommandError { exit, message })
     }
 }
