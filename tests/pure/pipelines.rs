@@ -301,7 +301,7 @@ impl PipelineModel {
         if !state.commands.is_empty() {
             return self.feed(SchedulerInput::Submit { connection, pipeline });
         }
-        let cancels_later = pipeline.cancellation().clone().cancels(None, false);
+        let cancels_later = pipeline.cancellation().cancels(None, false);
         assert!(
             state.failed_write.is_none() || cancels_later,
             "the backlog runs after a failed write",

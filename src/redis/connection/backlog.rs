@@ -14,7 +14,7 @@ pub struct BacklogAfterFailure {
 
 impl BacklogAfterFailure {
     /// Applies `cancellation` to the commands between the offsets `parsed` and `received`.
-    pub fn cancel(&mut self, cancellation: &Cancellation, parsed: u64, received: u64) {
+    pub fn cancel(&mut self, cancellation: Cancellation, parsed: u64, received: u64) {
         if parsed > self.end {
             self.cancellation = Cancellation::default();
         }
@@ -50,13 +50,25 @@ mod tests {
     #[test]
     fn a_failure_ends_with_its_backlog() {
         let mut backlog = BacklogAfterFailure::default();
-        backlog.cancel(&failure(true), 10, 30);
+        backlog.cancel(failure(true), 10, 30);
         assert!(backlog.cancels(30, Some(KeySet(0)), false));
         assert!(!backlog.cancels(31, Some(KeySet(1)), true));
 
-        backlog.cancel(&failure(false), 40, 90);
+        backlog.cancel(failure(false), 40, 90);
         assert!(!backlog.cancels(50, Some(KeySet(0)), true), "only key set 1 is unavailable");
         assert!(backlog.cancels(60, Some(KeySet(1)), true));
         assert!(backlog.cancels(70, Some(KeySet(0)), false), "a cancelled write has failed too");
+    }
+
+    #[test]
+    fn a_failed_read_of_a_second_key_set_cancels_the_backlog() {
+        let mut backlog = BacklogAfterFailure::default();
+        backlog.cancel(Cancellation::KeySet(KeySet(1)), 10, 90);
+        backlog.cancel(Cancellation::KeySet(KeySet(1)), 20, 90);
+        assert!(!backlog.cancels(30, Some(KeySet(2)), false));
+
+        backlog.cancel(Cancellation::KeySet(KeySet(2)), 30, 90);
+        assert!(backlog.cancels(40, Some(KeySet(3)), false));
+        assert!(!backlog.cancels(91, Some(KeySet(3)), false));
     }
 }

@@ -273,7 +273,7 @@ impl CommandQueue {
     pub fn on_failure(&mut self, socket: &mut ClientSocket) {
         let mut cancellation = Cancellation::default();
         cancellation.record(None, true);
-        self.cancel_backlog(socket, &cancellation);
+        self.cancel_backlog(socket, cancellation);
     }
 
     /// A read has timed out, which cancels the commands for its key set.
@@ -281,10 +281,10 @@ impl CommandQueue {
         let partitioner = self.runner.cluster.partitioner().await.ok();
         let mut cancellation = Cancellation::default();
         cancellation.record(partitioner.map(|partitioner| partitioner.key_set(key)), false);
-        self.cancel_backlog(socket, &cancellation);
+        self.cancel_backlog(socket, cancellation);
     }
 
-    fn cancel_backlog(&mut self, socket: &mut ClientSocket, cancellation: &Cancellation) {
+    fn cancel_backlog(&mut self, socket: &mut ClientSocket, cancellation: Cancellation) {
         if !cancellation.is_empty() && !self.runner.cluster.options.is_unordered {
             let input = &mut socket.input;
             input.read_ahead();

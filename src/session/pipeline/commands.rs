@@ -171,8 +171,8 @@ impl<E: Clone> OrderedPipeline<E> {
 
     /// The effect of the pipeline's failures on later commands of its connection.
     #[must_use]
-    pub fn cancellation(&self) -> &Cancellation {
-        &self.cancellation
+    pub fn cancellation(&self) -> Cancellation {
+        self.cancellation
     }
 
     /// Cancels commands as long as an earlier failure demands it. Returns whether a command can run

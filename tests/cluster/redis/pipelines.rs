@@ -136,6 +136,32 @@ fn nothing_overtakes_a_failed_write() {
     assert_eq!(redis.pipeline(&[&set_dead, &del_live])[1], Integer(1));
 }
 
+#[test]
+fn a_pipeline_does_not_wait_for_each_key_set_of_a_dead_server() {
+    let plan = ClusterSpec {
+        servers: 2,
+        replicas: 1,
+        key_sets: 16,
+        spawn: false,
+        ..ClusterSpec::default()
+    };
+    let mut cluster = TestCluster::start(&plan);
+    let status = until_healthy(&client(&cluster));
+    let keys = |server: usize| keys_led_by(&status.servers[server], &status, "k", 8).expect("keys");
+    cluster.kill(Role::Server(status.servers[1].id)).expect("the process runs");
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "1s"]);
+    let mut redis = sidecar.connect();
+    let set_live = format!("SET {} 1", keys(0)[0]);
+    redis.until_ok(&set_live);
+
+    let gets = Vec::from_iter(keys(1).iter().map(|key| format!("GET {key}")));
+    let replies = redis.pipeline(&Vec::from_iter(gets.iter().map(String::as_str)));
+    replies.iter().for_each(|reply| assert_error(reply, "TRYAGAIN"));
+    let timed_out = replies.iter().filter_map(|reply| reply.as_str());
+    assert_eq!(timed_out.filter(|error| !error.contains("not executed")).count(), 2, "{replies:?}");
+    redis.until_ok(&set_live);
+}
+
 /// Writes `count` commands that each have a reply of about a kilobyte, without reading.
 fn write_long_pipeline(stream: &mut impl Write, count: usize) -> std::io::Result<()> {
     let command = format!("ECHO {}\r\n", "v".repeat(1_000));
