@@ -293,16 +293,19 @@ impl CommandQueue {
     }
 
     /// Whether the current command must fail without running. After a failed read, that depends on
-    /// the key of `command`.
+    /// the keys of `command`.
     pub fn is_cancelled(&mut self, socket: &ClientSocket, command: Option<&ParsedCommand>) -> bool {
         let offset = socket.input.parsed_offset();
-        match command {
-            Some(ParsedCommand::SingleKey(command)) if self.backlog.covers(offset) => {
-                let partitioner = self.runner.cluster.known_partitioner();
-                let set = partitioner.map(|partitioner| partitioner.key_set(&command.key));
-                self.backlog.cancels(offset, set, command.op.is_write())
-            }
-            _ => self.backlog.cancels(offset, None, false),
+        if !self.backlog.covers(offset) {
+            return false;
         }
+        let partitioner = self.runner.cluster.known_partitioner();
+        let uses_failed_set = command.zip(partitioner).is_some_and(|(command, partitioner)| {
+            let is_write = command.has_write_step();
+            command.operations().any(|operation| {
+                self.backlog.cancels(offset, Some(partitioner.key_set(&operation.key)), is_write)
+            })
+        });
+        uses_failed_set || self.backlog.cancels(offset, None, false)
     }
 }

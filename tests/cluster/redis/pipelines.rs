@@ -159,6 +159,9 @@ fn a_pipeline_does_not_wait_for_each_key_set_of_a_dead_server() {
     replies.iter().for_each(|reply| assert_error(reply, "TRYAGAIN"));
     let timed_out = replies.iter().filter_map(|reply| reply.as_str());
     assert_eq!(timed_out.filter(|error| !error.contains("not executed")).count(), 2, "{replies:?}");
+    // `CLIENT` ends a batch, so the second `MGET` is in the backlog when the first fails.
+    let mget = format!("MGET {0} {0}", keys(1)[0]);
+    assert_error(&redis.pipeline(&[&mget, "CLIENT ID", &mget])[2], "TRYAGAIN not executed");
     redis.until_ok(&set_live);
 }
 
