@@ -52,7 +52,6 @@ struct CopyProgress {
     received_bytes: u64,
     /// The fewest entries by which the learner has been behind since its last chunk.
     lowest_lag: Option<u64>,
-    has_progressed: bool,
     is_stalled: bool,
     /// The learner was full when the copy stalled.
     ran_out_of_space: bool,
@@ -70,7 +69,6 @@ impl CopyProgress {
             last_check: now,
             received_bytes: 0,
             lowest_lag: None,
-            has_progressed: false,
             is_stalled: false,
             ran_out_of_space: false,
             finished: None,
@@ -80,11 +78,6 @@ impl CopyProgress {
 
     fn pair(&self) -> ServerPair {
         ServerPair::new(self.primary, self.learner.server)
-    }
-
-    fn on_progress(&mut self) {
-        self.idle_time = Span::ZERO;
-        self.has_progressed = true;
     }
 
     /// Whether the learner is closer to the end of the primary's log than ever before.
@@ -139,7 +132,7 @@ impl Repair {
                     > size.footprint()
             });
             if !is_excessive {
-                copy.on_progress();
+                copy.idle_time = Span::ZERO;
                 copy.lowest_lag = None;
                 self.links.on_progress(state.now, copy.pair());
             }
@@ -190,7 +183,7 @@ impl Repair {
             && (self.links.has_progressed(now, copy.pair(), REPORT_VALIDITY)
                 || !self.progress_reporters.contains(&learner.server));
         if copy.is_catching_up(state, set) {
-            copy.on_progress();
+            copy.idle_time = Span::ZERO;
         } else if !is_excused {
             // A longer gap between two passes is a stall of the metaserver, not of the copy.
             copy.idle_time = copy.idle_time + elapsed.min(options.timing.suspect);
@@ -248,10 +241,11 @@ impl Repair {
     }
 
     /// Whether the copy is another attempt between servers that have stalled, and has not shown
-    /// yet that they work again.
+    /// yet that they work again. Only a chunk shows that: a learner with a hung disk still receives
+    /// log entries.
     pub(crate) fn is_doubtful(&self, state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
         self.copy_to(state, set, learner).is_some_and(|(pair, copy)| {
-            self.links.is_avoided(state.now, pair) && copy.is_some_and(|it| !it.has_progressed)
+            self.links.is_avoided(state.now, pair) && copy.is_some_and(|it| it.received_bytes == 0)
         })
     }
 

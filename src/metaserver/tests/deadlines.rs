@@ -98,6 +98,27 @@ fn hopeless_receivers_take_turns_until_one_works() {
 }
 
 #[test]
+fn a_repeated_copy_is_an_obstacle_until_it_delivers_a_chunk() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cluster.fake(1).last_op = Op(10);
+    cut(&mut cluster, 1, 2);
+    cluster.run(cluster.settings.stall_timeout().scaled(2, 1) + SECOND);
+    assert_eq!(obstacles(&cluster), [stalled(1, 2)]);
+    // A learner with a hung disk still receives the log.
+    let epoch = cluster.configuration(0).epoch;
+    let activity = ReplicaActivity::Learner { complete: false };
+    for op in (1..=10).map(Op) {
+        let report = ReplicaHeartbeat { set: SET, epoch, activity, committed: op, prepared: op };
+        cluster.send(2, ToMeta::Heartbeat { sequence: 1_000_000 + op.0, sets: vec![report] });
+        cluster.step();
+    }
+    assert_eq!(obstacles(&cluster), [stalled(1, 2)]);
+    cluster.send(2, ToMeta::CopyProgress(vec![(SET, 1_000)]));
+    assert_eq!(obstacles(&cluster), []);
+}
+
+#[test]
 fn another_primary_reaches_the_learner_if_every_server_is_needed() {
     let mut cluster = MetaHarness::initialized(settings(3, 6, 3));
     cut(&mut cluster, 1, 3);
