@@ -190,6 +190,7 @@ impl MetaServer {
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
                 } else {
+                    self.repair.on_data_lost(admitted.registration.server);
                     self.placement.on_data_lost(admitted.registration.server);
                 }
                 let member =

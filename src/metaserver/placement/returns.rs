@@ -15,9 +15,7 @@ use tandem_protocol::types::{KeySet, ServerId};
 use super::targets::without;
 use super::{Placement, PlacementPass};
 use crate::context::ClusterStateRef;
-
-/// The change logs cover 15 minutes (rule 5), which must include the time to catch up.
-const DOWNTIME_MAX: Span = Span::from_millis(12 * 60_000);
+use crate::repair::INCREMENTAL_DOWNTIME_MAX;
 
 const COOLDOWN: Span = Span::from_millis(3_600_000);
 
@@ -54,7 +52,7 @@ impl Placement {
     pub(super) fn reinstate_returned_servers(&mut self, pass: &mut PlacementPass) {
         let state = pass.state();
         let successors = &mut self.replacements.successors;
-        successors.retain(|&server, _| state.downtime(server) < DOWNTIME_MAX);
+        successors.retain(|&server, _| state.downtime(server) < INCREMENTAL_DOWNTIME_MAX);
         let returned = successors.extract_if(.., |&server, _| state.available(server).is_some());
         for (server, successors) in Vec::from_iter(returned) {
             self.replacements.reinstated_at.insert(server, pass.cx.now);

@@ -22,6 +22,14 @@ use crate::retry::RetriedCommand;
 use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 
+/// Why a key set wants a learner, the most urgent reason first.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+enum LearnerPurpose {
+    RepairDamage,
+    Rejoin,
+    ReachTarget,
+}
+
 /// The copies that wait to start in the current pass.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaCopyQueue {
@@ -111,13 +119,16 @@ impl Repair {
             return None;
         }
         let sources = self.possible_sources(state, set).filter_map(|id| state.available(id));
-        let wanted = sources.map(|it| (it, true));
-        let wanted = wanted.chain(state.missing_replicas(set).map(|it| (it, false)));
+        let rejoining = self.rejoining_members(state, set, configuration);
+        let wanted = sources
+            .map(|it| (it, LearnerPurpose::RepairDamage))
+            .chain(rejoining.map(|it| (it, LearnerPurpose::Rejoin)))
+            .chain(state.missing_replicas(set).map(|it| (it, LearnerPurpose::ReachTarget)));
         let wanted = wanted.filter(|&(it, _)| !self.lacks_space(state, placement, set, it));
         // A stalled copy must not hold up the key set's other missing replicas.
         let current = self.epoch(set).copy.map(|command| command.subject);
-        let best = wanted.min_by_key(|&(it, is_source)| {
-            (self.is_stalled(state, set, it), !is_source, Some(it) != current)
+        let best = wanted.min_by_key(|&(it, purpose)| {
+            (self.is_stalled(state, set, it), purpose, Some(it) != current)
         });
         best.map(|(learner, _)| learner).or_else(|| {
             // If all members are shutting down, another server has to hold the key set meanwhile.

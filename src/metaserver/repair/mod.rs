@@ -19,6 +19,7 @@
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
 //! | `former_members` | stale replicas as the last source of a damaged range |
+//! | `rejoin` | members that fail and return during a full copy |
 //! | `restart` | servers that restart with their data |
 //! | `crashes` | the backoff of step 4 for servers that keep crashing |
 //! | `losses`, `lost_writes` | key sets without a replica; acknowledged writes that are lost |
@@ -48,6 +49,7 @@ mod losses;
 mod lost_writes;
 mod progress;
 mod recovery;
+mod rejoin;
 mod restart;
 mod resume;
 mod set_state;
@@ -80,6 +82,7 @@ pub(crate) use changes::ConfigChangeRequest;
 pub use crashes::CRASH_BACKOFF;
 pub(crate) use links::ServerPair;
 pub(crate) use losses::accept_loss;
+pub(crate) use rejoin::INCREMENTAL_DOWNTIME_MAX;
 #[cfg(test)]
 pub(crate) use resume::HANDOVERS_MAX;
 
@@ -205,7 +208,9 @@ impl Repair {
         let new = Configuration { loss_epoch, epoch, primary, secondaries };
         let servers: BTreeSet<_> = new.members().map(|it| it.server).collect();
         assert!(servers.len() == new.copies(), "a server is a member of a key set once");
-        self.set_mut(set).former_members.on_change(old, &new, &row.target);
+        let repair = self.set_mut(set);
+        repair.removals.on_change(cx.now, old, &new, &row.target, &repair.former_members);
+        repair.former_members.on_change(old, &new, &row.target);
         row.configuration = Some(new.clone());
         row.state = SetState::Available;
         row.refused.clear();

@@ -81,6 +81,7 @@ impl Repair {
             let end = logs.iter().find(|it| it.set == set).map(|it| (it.epoch, it.op));
             repair.recovered_logs.insert(server, end.unwrap_or_default());
             repair.former_members.set_has_replica(server, end.is_some());
+            repair.removals.on_restart(server, end.is_some());
         }
     }
 

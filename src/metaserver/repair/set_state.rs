@@ -14,6 +14,7 @@ use tandem_protocol::view::Resignation;
 use super::abandoned::CancellationTimer;
 use super::former_members::FormerMembers;
 use super::progress::LatestCopy;
+use super::rejoin::RemovalsDuringCopy;
 use crate::retry::{RepeatedQuery, ResendThrottle, RetriedCommand};
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -33,6 +34,7 @@ pub(super) struct KeySetRepairState {
     /// The end of the log that each restarted server recovered, until the key set opens again.
     pub(super) recovered_logs: BTreeMap<ServerId, (Epoch, Op)>,
     pub(super) former_members: FormerMembers,
+    pub(super) removals: RemovalsDuringCopy,
     pub(super) latest_copy: LatestCopy,
 }
 

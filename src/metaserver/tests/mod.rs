@@ -22,6 +22,7 @@ mod missing_server;
 mod offload;
 mod raise;
 mod registration;
+mod rejoin;
 mod repeats;
 mod replication;
 mod returns;
