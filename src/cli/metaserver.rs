@@ -210,6 +210,10 @@ fn explain(refusal: ClusterRefusal) -> String {
              setting in cluster.toml and restart"
                 .to_owned()
         }
+        ClusterRefusal::Cancelled => {
+            "the operation was cancelled by a later command or by a repair; see `tandem status`"
+                .to_owned()
+        }
         ClusterRefusal::CannotReceive { server, reason } => {
             let reason = match reason {
                 ReceiverRefusal::HasReplica => "it has one already",

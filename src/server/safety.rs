@@ -32,7 +32,7 @@ pub fn check_replicas(status: &Status) -> Result<(), String> {
     };
     let is_all_up = |it: &Configuration| it.members().all(is_up);
     none(status, "are unavailable", |it| !it.open || it.state != SetState::Available)?;
-    none(status, "are missing a replica", |it| !it.redundant)?;
+    none(status, "are missing or moving a replica", |it| !it.redundant)?;
     none(status, "have a replica on a server that is down or leaving", |it| {
         !it.configuration.as_ref().is_some_and(is_all_up)
     })

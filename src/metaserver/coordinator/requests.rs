@@ -157,6 +157,12 @@ impl MetaServer {
             ClusterRequest::MoveReplica { wanted, dry_run } => {
                 (self.placement.move_on_request(cx, &self.repair, wanted, dry_run), !dry_run)
             }
+            ClusterRequest::Progress(command) => {
+                match self.placement.cancellation(cx.state(), &self.repair, command) {
+                    Some(refusal) => refuse(refusal),
+                    None => self.execute(now, command.request(), is_admin),
+                }
+            }
             ClusterRequest::Replace { server } => (self.replace(now, server), true),
             // A mistyped incarnation must not cost a healthy replica.
             ClusterRequest::Fence { member }

@@ -41,6 +41,8 @@ pub(super) struct Balancer {
     /// The rebalance that an administrator or a scaling step has started. It runs until nothing is
     /// left to move.
     requested: Option<BalanceGoal>,
+    /// An administrator has cancelled the latest rebalance, for which a client may still wait.
+    pub(super) is_cancelled: bool,
     hot_timer: DebounceTimer,
     size_timer: DebounceTimer,
     /// `size_timer` has fired, and its moves are not finished.

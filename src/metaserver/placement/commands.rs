@@ -1,10 +1,11 @@
 //! Administrators' commands that change placement.
 //!
 //! Each command is idempotent, and replies with the number of key sets that still have to change.
-//! The client repeats it to poll for completion.
+//! A poll for completion repeats it, unless it has been cancelled.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, Move, MoveCommand, ReceiverRefusal, ReplicaMove,
+    ClusterAnswer, ClusterRefusal, LongCommand, Membership, Move, MoveCommand, ReceiverRefusal,
+    ReplicaMove, ReplicationChange,
 };
 use tandem_protocol::records::{ReplicationRow, SetRow};
 use tandem_protocol::space::SpaceLevel;
@@ -171,6 +172,7 @@ impl Placement {
     /// Starts a rebalance of sizes, counts and load, which includes the key sets that an
     /// administrator has moved.
     pub(crate) fn rebalance(&mut self, cx: &mut MetaContext, repair: &Repair) -> ClusterAnswer {
+        self.balancer.is_cancelled = false;
         cx.ledger.release_placed();
         let state = cx.state();
         let ClusterAnswer::Plan(moves) = self.dry_run(state, repair, MoveCommand::Rebalance) else {
@@ -188,5 +190,39 @@ impl Placement {
     /// Starts no further moves of a requested rebalance.
     pub(crate) fn cancel_rebalance(&mut self) {
         self.balancer.request(None);
+        self.balancer.is_cancelled = true;
+    }
+
+    /// Why an accepted command is no longer in effect, if it is not.
+    pub(crate) fn cancellation(
+        &self,
+        state: ClusterStateRef,
+        repair: &Repair,
+        command: LongCommand,
+    ) -> Option<ClusterRefusal> {
+        let ClusterStateRef { ledger, options, .. } = state;
+        let is_everywhere = options.everywhere || ledger.replication().is_everywhere;
+        let is_in_effect = match command {
+            LongCommand::Drain(server) => ledger.is_drained(server),
+            LongCommand::Forbid(server) => ledger.membership(server) == Membership::Forbidden,
+            LongCommand::SetCopies(copies) => ledger.cluster().replicas == copies && !is_everywhere,
+            LongCommand::SetReplication(ReplicationChange::Everywhere) => is_everywhere,
+            LongCommand::SetReplication(ReplicationChange::MinWriteCopies(floor)) => {
+                replication::write_floor(options, ledger) == floor.get()
+            }
+            LongCommand::MoveReplica(wanted @ ReplicaMove { set, from, to }) => {
+                let target = ledger.target(set);
+                // Placement cancels a move whose receiver has failed (rule 80).
+                if target.contains(&from)
+                    && !target.contains(&to)
+                    && let Some(reason) = self.check_receiver(state, repair, wanted)
+                {
+                    return Some(ClusterRefusal::CannotReceive { server: to, reason });
+                }
+                target.contains(&to) && !target.contains(&from)
+            }
+            LongCommand::Rebalance => !self.balancer.is_cancelled,
+        };
+        (!is_in_effect).then_some(ClusterRefusal::Cancelled)
     }
 }

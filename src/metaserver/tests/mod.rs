@@ -3,6 +3,7 @@
 mod abandoned;
 mod availability;
 mod balance;
+mod cancelled_commands;
 mod causes;
 mod clock;
 mod cluster_stop;

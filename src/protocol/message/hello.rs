@@ -72,7 +72,8 @@ pub const FEATURE_AUTOMATIC_FORMAT: u64 = 1 << 49;
 pub const FEATURE_RESUMABLE_RESYNCS: u64 = 1 << 50;
 
 /// A metaserver that accepts `ToMeta::CopyProgress`, `ToMeta::DiskStalled`,
-/// `ToMeta::PeerUnreachable`, `ToMeta::Restoring` and `ClusterRequest::MoveReplica`.
+/// `ToMeta::PeerUnreachable`, `ToMeta::Restoring`, `ClusterRequest::MoveReplica` and
+/// `ClusterRequest::Progress`.
 pub const FEATURE_OBSTACLES: u64 = 1 << 51;
 
 /// A client that accepts `HelloRefusal::Standby`; a metaserver that accepts

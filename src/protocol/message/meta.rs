@@ -111,6 +111,9 @@ pub enum ClusterRequest {
     MoveReplica { wanted: super::ReplicaMove, dry_run: bool },
     /// The client addresses of all metaservers (rule 82). Metaserver only.
     Metaservers,
+    /// Repeats an accepted command, unless it has been cancelled since (rule 19). Administrators
+    /// only. Requires `FEATURE_OBSTACLES`.
+    Progress(super::LongCommand),
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -194,6 +197,7 @@ impl ClusterRequest {
             | ClusterRequest::SetMembership { .. }
             | ClusterRequest::ChoosePrimary { .. }
             | ClusterRequest::MoveReplica { .. }
+            | ClusterRequest::Progress(_)
             | ClusterRequest::RaiseRevisions { .. }
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }
@@ -377,6 +381,8 @@ pub enum ClusterRefusal {
         server: ServerId,
         reason: ReceiverRefusal,
     },
+    /// The answer to `Progress` for a command that is no longer in effect.
+    Cancelled,
 }
 
 /// The reason that a server cannot receive a replica.

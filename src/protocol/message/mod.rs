@@ -26,6 +26,7 @@ mod hello;
 mod keys;
 mod lease;
 mod location;
+mod long_command;
 mod meta;
 mod metaservers;
 mod obstacles;
@@ -80,6 +81,7 @@ pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
 pub use location::ProcessLocation;
 #[doc(hidden)]
+pub use long_command::LongCommand;
 pub use meta::WriteStatus as Fate;
 pub use meta::{
     CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,

@@ -52,7 +52,7 @@ impl ClientTask for Args {
         let moved = moves::complete(context, &request)?;
         let (set, from, to) = (self.set, self.from.0, self.to.0);
         let text = if moved == 0 {
-            format!("key set {set} already has a replica on server {to}, and none on server {from}")
+            format!("key set {set} keeps its replica on server {to}, and has none on server {from}")
         } else {
             format!("key set {set} has moved from server {from} to server {to}")
         };

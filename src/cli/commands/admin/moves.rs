@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
+use tandem_client::block_on;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, ElasticRequest, Membership, Move, MoveCommand,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, LongCommand, Membership, Move,
+    MoveCommand,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
@@ -65,9 +67,6 @@ pub fn print_plan(context: &CommandContext, request: ClusterRequest) -> Result<E
 }
 
 /// Submits `request`, and waits until its moves are complete. Returns the number of key sets moved.
-///
-/// Each poll repeats the idempotent request, so it also reaches a metaserver that crashed before
-/// persisting it.
 pub fn complete(context: &CommandContext, request: &ClusterRequest) -> Result<u16, CommandError> {
     let deadline = clock::now() + Span::from(context.timeout);
     let all = submit(context, request, context.timeout.min(REQUEST_TIMEOUT))?;
@@ -89,7 +88,7 @@ pub fn complete(context: &CommandContext, request: &ClusterRequest) -> Result<u1
             return Err(CommandError::unavailable(message));
         }
         thread::sleep(PROGRESS_INTERVAL.min(time));
-        match submit(context, request, REQUEST_TIMEOUT) {
+        match poll(context, request) {
             Ok(now) => left = now,
             // The metaserver may be restarting. The servers keep copying meanwhile.
             Err(CommandError { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
@@ -107,7 +106,22 @@ pub fn submit(
     request: &ClusterRequest,
     timeout: Duration,
 ) -> Result<u16, CommandError> {
-    match metaserver::request(context, request.clone(), timeout)? {
+    remaining(&metaserver::request(context, request.clone(), timeout)?)
+}
+
+/// Like `submit` for an accepted request, but does not undo a later command.
+fn poll(context: &CommandContext, request: &ClusterRequest) -> Result<u16, CommandError> {
+    let progress = LongCommand::of(request).map(ClusterRequest::Progress);
+    match progress.map(|progress| block_on(context.client.request(progress, REQUEST_TIMEOUT))) {
+        None | Some(Ok(ClusterAnswer::Refused(ClusterRefusal::Older))) => {
+            submit(context, request, REQUEST_TIMEOUT)
+        }
+        Some(answer) => remaining(&metaserver::check_reply(answer)?),
+    }
+}
+
+fn remaining(answer: &ClusterAnswer) -> Result<u16, CommandError> {
+    match *answer {
         ClusterAnswer::Moving { left } => Ok(left),
         _ => metaserver::unexpected_response(),
     }

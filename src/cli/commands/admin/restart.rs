@@ -216,7 +216,7 @@ fn wait_until_safe(
     deadline: Time,
 ) -> Result<Member, CommandError> {
     let timeout_message =
-        format!("server {} was not restarted because replicas are missing", server.0);
+        format!("server {} was not restarted because replicas are missing or moving", server.0);
     let status = wait_for_replicas(context, deadline, &timeout_message)?;
     let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
         let message = format!("server {} is no longer in the cluster", server.0);

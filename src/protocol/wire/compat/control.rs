@@ -99,7 +99,9 @@ pub fn upgrade_cluster_request(request: ClusterRequest) -> ClusterRequest {
 pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
     match request {
         ClusterRequest::Scrub(_) => features & FEATURE_SCRUB != 0,
-        ClusterRequest::MoveReplica { .. } => features & FEATURE_OBSTACLES != 0,
+        ClusterRequest::MoveReplica { .. } | ClusterRequest::Progress(_) => {
+            features & FEATURE_OBSTACLES != 0
+        }
         ClusterRequest::Metaservers
         | ClusterRequest::Sidecar(SidecarRequest::Unreachable { .. }) => {
             features & FEATURE_DISCOVERY != 0

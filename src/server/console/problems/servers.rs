@@ -49,7 +49,7 @@ impl MissingReplicas {
             Some(seconds @ ..120) => format!(" Other servers take over in {seconds} s."),
             Some(seconds) => format!(" Other servers take over in {} min.", seconds.div_ceil(60)),
             None if self.has_no_room => {
-                " Every other running server is full or already a replica.".to_owned()
+                " Every other running server is full, drained or already a replica.".to_owned()
             }
             None => String::new(),
         };
@@ -82,7 +82,7 @@ fn down(overview: &Overview, server: &ServerStatus) -> Option<Problem> {
     let remedy = if missing.replaced_within.is_some() {
         format!("{start}. If it is permanently lost, run `tandem admin replace {id}`.")
     } else if missing.has_no_room {
-        format!("{start}, add a server, or free space.")
+        format!("{start}, add a server, undrain one, or free space.")
     } else if missing.count > 0 {
         format!("{start} with its state directory intact.")
     } else {

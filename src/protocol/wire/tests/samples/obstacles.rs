@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::message::{
-    BlockedKeySets, ClusterRefusal, Deployment, Installation, Obstacle, Overview, ReceiverRefusal,
-    ReplicaMove,
+    BlockedKeySets, ClusterRefusal, Deployment, Installation, LongCommand, Obstacle, Overview,
+    ReceiverRefusal, ReplicaMove,
 };
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
@@ -41,6 +41,14 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("to_meta.restoring", Message::ToMeta(ToMeta::Restoring { set: SET, is_running: true })),
         ("cluster_request.move_replica", Message::ClusterRequest(request)),
         ("cluster_answer.cannot_receive", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
+        (
+            "cluster_request.progress",
+            Message::ClusterRequest(ClusterRequest::Progress(LongCommand::MoveReplica(wanted))),
+        ),
+        (
+            "cluster_answer.cancelled",
+            Message::ClusterAnswer(ClusterAnswer::Refused(ClusterRefusal::Cancelled)),
+        ),
         ("overview.obstacles", overview(Overview { obstacles, ..Overview::default() })),
         ("overview.deployment", overview(Overview { deployment, ..Overview::default() })),
     ]
