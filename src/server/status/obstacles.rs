@@ -38,7 +38,7 @@ pub fn describe(BlockedKeySets { obstacle, sets }: &BlockedKeySets) -> (String, 
         ),
         Obstacle::ServerFull { server } => (
             format!(
-                "server {} has no space for a replica, and no other server can take it",
+                "server {} has no space for a replica, and no other server has taken it",
                 server.0
             ),
             format!("Free or add space on server {}, delete keys, or add a server.", server.0),

@@ -4,15 +4,16 @@ use std::fmt::Write;
 use std::thread;
 
 use serde_json::{Value, json};
+use tandem_client::block_on;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, SetLoss, StaleReplica,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Obstacle, SetLoss, StaleReplica,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Op, ServerId};
 use tandem_server::Exit;
-use tandem_server::status::timestamp;
+use tandem_server::status::{obstacles, timestamp};
 use time::OffsetDateTime;
 
 use super::KeySets;
@@ -69,6 +70,7 @@ impl ClientTask for Args {
             .filter_map(|it| Some((it, replica(it)?)))
             .collect();
         if found.is_empty() {
+            refuse_during_restore(context, from, selected)?;
             let refusal = match selected {
                 Some(set) if losses.iter().any(|it| it.set == set && it.lost) => {
                     ClusterRefusal::NoOldCopy { set, server: from }
@@ -110,6 +112,23 @@ impl ClientTask for Args {
             from.0
         );
         Err(CommandError::refused(message))
+    }
+}
+
+/// A replica that is being restored is not listed yet. Denying it could lead to `admin revive`.
+fn refuse_during_restore(
+    context: &CommandContext,
+    server: ServerId,
+    selected: Option<KeySet>,
+) -> Result<(), CommandError> {
+    let overview = block_on(status::fetch(context, context.timeout))?;
+    let restoring = overview.obstacles.iter().find(|blocked| {
+        blocked.obstacle == Obstacle::Restoring { server }
+            && selected.is_none_or(|set| blocked.sets.contains(&set))
+    });
+    match restoring.map(obstacles::describe) {
+        Some((summary, remedy)) => Err(CommandError::refused(format!("{summary} {remedy}"))),
+        None => Ok(()),
     }
 }
 
