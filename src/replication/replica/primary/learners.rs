@@ -136,6 +136,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
     ) {
         let mut failed = Vec::new();
+        let mut slow = Vec::new();
         let mut idle = Vec::new();
         for (learner, follower) in self.followers.iter() {
             let Some(resync) = &follower.resync else { continue };
@@ -145,11 +146,23 @@ impl Primary {
                 failed.push(learner);
             } else if !resync.is_started() {
                 idle.push(learner);
-            } else if may_abort && resync.has_failed(follower, lag, ctx) {
+            } else if may_abort && resync.has_failed(follower, ctx) {
                 failed.push(learner);
+            } else if may_abort && resync.is_too_far_behind(state, lag, ctx.limits) {
+                failed.push(learner);
+                // Without backpressure, a slow learner would fall behind in every attempt.
+                if !follower.is_stalled(ctx.now, ctx.progress_timeout()) {
+                    slow.push(learner);
+                }
             }
             if resync.completed_at().is_some_and(|at| ctx.now.since(at) >= ctx.timing.heartbeat) {
                 self.membership.let_learner_catch_up(ctx, lag);
+            }
+        }
+        for learner in slow {
+            if let Some(resync) = self.followers.get_mut(learner).and_then(|it| it.resync.as_mut())
+            {
+                resync.apply_backpressure();
             }
         }
         for learner in failed {

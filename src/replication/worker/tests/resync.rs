@@ -170,6 +170,37 @@ fn commits_wait_for_a_throttling_learner_until_its_resync_ends() {
 }
 
 #[test]
+fn commits_wait_for_a_learner_that_has_fallen_behind_unless_it_was_stalled() {
+    for was_stalled in [false, true] {
+        let limits = ServerLimits { learner_lag_ops_max: 2, ..ServerLimits::default() };
+        let mut harness = open_primary(limits);
+        harness.learn(configuration(2, 1, &[]), &[]);
+        harness.add_learner(2, 3);
+        harness.up(3, 30);
+        harness.peer(30, harness.ack(2, 0));
+        harness.put("1");
+        harness.pass(if was_stalled { 2_500 } else { 0 });
+        let early = ["2", "3"].map(|key| harness.put(key));
+        assert!(early.iter().all(|&put| harness.answer(put).is_some()));
+        // The attempt ends, and the next one starts when the learner has stored its backlog.
+        for _ in 0..2 {
+            harness.pass(200);
+            harness.peer(30, harness.ack(2, 3));
+        }
+        let starts = |it: &WorkerHarness| {
+            it.sent().filter(|message| matches!(message, PeerMessage::RunStart { .. })).count()
+        };
+        assert_eq!(starts(&harness), 2);
+
+        let late = ["4", "5", "6"].map(|key| harness.put(key));
+        harness.pass(200);
+        assert_eq!(late.map(|put| harness.answer(put).is_some()), [was_stalled; 3]);
+        harness.peer(30, harness.ack(2, 6));
+        assert!(late.iter().all(|&put| matches!(harness.answer(put), Some(Reply::Written { .. }))));
+    }
+}
+
+#[test]
 fn a_full_learner_receives_the_writes_that_it_has_missed() {
     let mut messages = learner_messages(2);
     let level = tandem_protocol::space::SpaceLevel::Hard;

@@ -20,6 +20,7 @@ pub use sender::{ChunkRead, ChunkSender};
 
 use std::collections::{BTreeMap, VecDeque};
 
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     DedupSnapshot, LeaseRequest, PeerMessage, ResyncBase, ResyncFlowState,
 };
@@ -46,6 +47,8 @@ pub struct Resync {
     pub id: CopyRunId,
     stage: ResyncStage,
     flow: ResyncFlowState,
+    /// An earlier attempt ended because writes came faster than the learner accepted them.
+    needs_backpressure: bool,
     /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
     started_at: Time,
     /// The entries above this op are in the replication stream.
@@ -92,6 +95,7 @@ impl Resync {
             id: CopyRunId(0),
             stage: ResyncStage::Idle { not_before },
             flow: ResyncFlowState::Running,
+            needs_backpressure: false,
             started_at: not_before,
             stream_start: Op(0),
             base: None,
@@ -122,9 +126,15 @@ impl Resync {
         if let ResyncStage::Complete { since } = self.stage { Some(since) } else { None }
     }
 
-    /// Whether the learner has asked that commits wait for it (rule 60).
+    /// Whether commits wait for the learner (rule 60).
     pub fn is_throttled(&self) -> bool {
         self.flow == ResyncFlowState::Throttled && self.is_sending()
+            || self.needs_backpressure && self.is_started()
+    }
+
+    /// Makes commits wait for the learner in all further attempts.
+    pub fn apply_backpressure(&mut self) {
+        self.needs_backpressure = true;
     }
 
     pub fn on_entries_sent(&mut self, through: Op, bytes: usize) {
@@ -183,7 +193,8 @@ impl Resync {
     /// Ends the current attempt, and schedules the next one.
     pub fn abort(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet, learner: Member) {
         ctx.note(WorkerEvent::ResyncEnded { set, learner, complete: false, copied: self.copied });
-        *self = Resync::idle(self.recovery, ctx.now + ctx.timing.heartbeat);
+        let next = Resync::idle(self.recovery, ctx.now + ctx.timing.heartbeat);
+        *self = Resync { needs_backpressure: self.needs_backpressure, ..next };
     }
 
     /// Delays the next attempt, whose entries would only add to the backlog of a stalled learner.
@@ -218,28 +229,30 @@ impl Resync {
         }
     }
 
-    /// Whether the learner has long been silent or stalled, or is so far behind that its backlog
-    /// takes too much memory.
-    pub fn has_failed(
-        &self,
-        follower: &FollowerProgress,
-        lag: u64,
-        ctx: &ReplicaContext<'_>,
-    ) -> bool {
+    /// Whether the learner is so far behind that its backlog takes too much memory. The write
+    /// window bounds the entries whose commit waits for the learner, so those do not count.
+    pub fn is_too_far_behind(&self, state: &ReplicaState, lag: u64, limits: &ServerLimits) -> bool {
+        let (window_ops, window_bytes) = match self.is_throttled() {
+            true => (state.log.window_ops() as u64, state.log.window_bytes()),
+            false => (0, 0),
+        };
+        self.unacknowledged_bytes.saturating_sub(window_bytes) > limits.learner_lag_bytes()
+            || lag.saturating_sub(window_ops) > limits.learner_lag_ops_max
+    }
+
+    /// Whether the learner has long been silent or stalled.
+    pub fn has_failed(&self, follower: &FollowerProgress, ctx: &ReplicaContext<'_>) -> bool {
         let timeout = patience(ctx);
         let is_silent = ctx.now.since(follower.last_heard) >= timeout;
         // The bulk connection can be cut while the replication link still works.
         let are_chunks_stalled = matches!(&self.stage, ResyncStage::Sending(it) if it.awaits_ack())
             && ctx.now.since(self.last_progress) >= timeout;
         let is_stalled = are_chunks_stalled || follower.is_stalled(ctx.now, timeout);
-        is_silent
-            || is_stalled && !follower.is_full()
-            || self.unacknowledged_bytes > ctx.limits.learner_lag_bytes()
-            || lag > ctx.limits.learner_lag_ops_max
+        is_silent || is_stalled && !follower.is_full()
     }
 }
 
-/// How long a learner may make no progress. It delays no commit in the meantime.
+/// How long a learner may make no progress. A stalled learner delays no commit.
 fn patience(ctx: &ReplicaContext<'_>) -> Span {
     ctx.timing.stuck().scaled(PATIENCE_FACTOR, 1) + ctx.limits.large_write_allowance()
 }
