@@ -300,7 +300,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
 }
 
 /// Frees the space of deleted data, unless the second copy of the live data would make the server
-/// nearly full. On a server that is nearly full already, the engine does this after any deletes.
+/// nearly full, or full if its usage is high. On a server that is nearly full already, the engine
+/// does this after any deletes.
 fn reclaim_if_due(
     driver: &WorkerDriver,
     trigger: &mut ReclaimTrigger,
@@ -321,7 +322,10 @@ fn reclaim_if_due(
         let is_urgent = has_caches
             && trigger.has_garbage(store)
             && space.used + 2 * copies >= thresholds.eviction_bytes(space.capacity);
-        if (trigger.observe(clock::now(), store) || is_urgent) && peak < SpaceLevel::High {
+        // Otherwise garbage could keep a server just below `space_high` for good.
+        let is_short = space.level == SpaceLevel::Soft && trigger.has_garbage(store);
+        let peak_max = if is_short { SpaceLevel::High } else { SpaceLevel::Soft };
+        if (trigger.observe(clock::now(), store) || is_urgent) && peak <= peak_max {
             runtime.engine.reclaim(machine);
             trigger.on_started(store);
         }

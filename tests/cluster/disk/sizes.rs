@@ -102,33 +102,41 @@ fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
 /// The disk has no space for a second copy of the store, but it has for the remaining data.
 #[test]
 fn deleted_data_leaves_the_disk_without_further_writes() {
-    isolated(|| {
-        run("ip", "link set lo up");
-        let plan = unspawned(1, 4, &["checkpoint_log = \"4MiB\""]);
-        let mut cluster = TestCluster::create(&ClusterSpec { replicas: 1, ..plan });
-        let state = cluster.config().servers()[0].state.clone();
-        let mut disk = Disk::mount(&state, "320m");
-        let client = cluster.start_until_healthy();
-        let session = client.session().with_timeout(RECOVERY_TIMEOUT);
-        let store = state.join("worker-0/store");
-        let until_stored = |megabytes: std::ops::Range<u64>| {
-            wait::until("the size of the store", Duration::from_secs(60), || {
-                let held = files::held(&store).map_err(|error| error.to_string())? / 1_000_000;
-                megabytes.contains(&held).then_some(()).ok_or_else(|| format!("{held} MB"))
-            });
-        };
-        let value = Bytes::from(vec![7; 500_000]);
-        for key in 0..240 {
-            block_on(session.put(key.to_string(), value.clone())).expect("a put");
-        }
-        until_stored(112..130);
-        disk.take(70);
-        for key in 1..240 {
-            block_on(session.delete(key.to_string())).expect("a delete");
-        }
-        // A compaction may start before the last deletes. Another one is due only at twice the
-        // estimate of the live data, which includes 4 MiB of overhead.
-        until_stored(0..10);
-        until_size(&cluster, 1, 500_001);
-    });
+    isolated(|| delete_on_disk_at(70));
+}
+
+/// The second copy takes the usage above `space_high`.
+#[test]
+fn deleted_data_leaves_a_disk_that_is_just_below_space_high() {
+    isolated(|| delete_on_disk_at(89));
+}
+
+fn delete_on_disk_at(percent: u64) {
+    run("ip", "link set lo up");
+    let plan = unspawned(1, 4, &["checkpoint_log = \"4MiB\""]);
+    let mut cluster = TestCluster::create(&ClusterSpec { replicas: 1, ..plan });
+    let state = cluster.config().servers()[0].state.clone();
+    let mut disk = Disk::mount(&state, "320m");
+    let client = cluster.start_until_healthy();
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    let store = state.join("worker-0/store");
+    let until_stored = |megabytes: std::ops::Range<u64>| {
+        wait::until("the size of the store", Duration::from_secs(60), || {
+            let held = files::held(&store).map_err(|error| error.to_string())? / 1_000_000;
+            megabytes.contains(&held).then_some(()).ok_or_else(|| format!("{held} MB"))
+        });
+    };
+    let value = Bytes::from(vec![7; 500_000]);
+    for key in 0..240 {
+        block_on(session.put(key.to_string(), value.clone())).expect("a put");
+    }
+    until_stored(112..130);
+    disk.take(percent);
+    for key in 1..240 {
+        block_on(session.delete(key.to_string())).expect("a delete");
+    }
+    // A compaction may start before the last deletes. Another one is due only at twice the
+    // estimate of the live data, which includes 4 MiB of overhead.
+    until_stored(0..10);
+    until_size(&cluster, 1, 500_001);
 }

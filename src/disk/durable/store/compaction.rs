@@ -12,7 +12,7 @@
 //! runs could not be reopened. This module therefore runs compactions, on one thread at a time,
 //! until none is left, and a checkpoint stalls at `RUNS_MAX`. `lsm-tree` chooses the tables.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::Duration;
 
@@ -72,6 +72,28 @@ impl CompactionLock {
                 None
             }
         }
+    }
+}
+
+/// Postpones leveled compactions after one has run out of space. Each attempt fills the disk for a
+/// moment, which makes the server refuse writes and give up replicas.
+#[derive(Default)]
+pub struct SpaceBackoff {
+    free_bytes_min: AtomicU64,
+}
+
+impl SpaceBackoff {
+    pub fn allows(&self, free_bytes: u64) -> bool {
+        free_bytes >= self.free_bytes_min.load(Ordering::Relaxed)
+    }
+
+    /// A compaction did not fit in `free_bytes`. The next one waits for a quarter more.
+    pub fn on_full(&self, free_bytes: u64) {
+        self.free_bytes_min.store(free_bytes.saturating_add(free_bytes / 4), Ordering::Relaxed);
+    }
+
+    pub fn reset(&self) {
+        self.free_bytes_min.store(0, Ordering::Relaxed);
     }
 }
 
@@ -140,5 +162,22 @@ impl FjallDatabase {
         let before = self.rows.tree.current_version().id();
         self.rows.tree.compact(strategy, SeqNo::MAX).map_err(storage)?;
         Ok(self.rows.tree.current_version().id() != before)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a compaction that did not fit is repeated only with more space, or after a success.
+    //! Method: amounts of free space by hand.
+
+    use super::*;
+
+    #[test]
+    fn a_compaction_that_did_not_fit_waits_for_more_space() {
+        let backoff = SpaceBackoff::default();
+        backoff.on_full(100);
+        assert_eq!([90, 100, 125].map(|free| backoff.allows(free)), [false, false, true]);
+        backoff.reset();
+        assert!(backoff.allows(0));
     }
 }

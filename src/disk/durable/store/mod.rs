@@ -52,7 +52,7 @@ use super::base::{
 use super::files;
 use super::overlay::Overlay;
 use crate::durable::store::change_files::{ChangeBlock, ChangeBudget, ChangeFiles};
-use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
+use crate::durable::store::compaction::{CompactionLock, RUNS_MAX, SpaceBackoff};
 use crate::durable::store::damage::SalvageState;
 use crate::durable::store::error::{from_fjall, io};
 use crate::durable::store::pins::PinnedViews;
@@ -75,6 +75,7 @@ pub struct FjallStore {
     /// The write path of checkpoints and compactions. `None` as for `view`.
     tables: RwLock<Option<FjallDatabase>>,
     compactions: CompactionLock,
+    space_backoff: SpaceBackoff,
     salvages: SalvageState,
     change_files: ChangeFiles,
     repaired_at_open: usize,
@@ -101,6 +102,7 @@ impl FjallStore {
             viewing: Mutex::new(()),
             tables,
             compactions: CompactionLock::default(),
+            space_backoff: SpaceBackoff::default(),
             salvages,
             change_files: ChangeFiles::new(path),
             repaired_at_open,
@@ -140,11 +142,22 @@ impl FjallStore {
     /// Runs the most urgent compaction. Returns false if none is needed or the disk is full. The
     /// caller must hold `compactions`.
     fn compact_once(&self) -> Result<bool, BaseStoreError> {
+        let free = self.free_bytes()?;
         match self.with(FjallDatabase::compact_once) {
-            Ok(true) => self.refresh().map(|()| true),
-            Err(BaseStoreError::Full(_)) => self.reopen().map(|()| false),
+            Ok(true) => {
+                self.space_backoff.reset();
+                self.refresh().map(|()| true)
+            }
+            Err(BaseStoreError::Full(_)) => {
+                self.space_backoff.on_full(free);
+                self.reopen().map(|()| false)
+            }
             merged => merged,
         }
+    }
+
+    fn free_bytes(&self) -> Result<u64, BaseStoreError> {
+        files::usage(&self.path).map(|usage| usage.capacity.saturating_sub(usage.used)).map_err(io)
     }
 
     /// Returns once level 0 can take another run. Compacts unless another thread is doing so.
@@ -152,6 +165,7 @@ impl FjallStore {
         while self.with(|tables| Ok(tables.runs()))? >= RUNS_MAX {
             let Some(_running) = self.compactions.try_begin() else { continue };
             self.with(FjallDatabase::compact_until_level0_has_space)?;
+            self.space_backoff.reset();
             self.refresh()?;
         }
         Ok(())
@@ -244,15 +258,17 @@ impl FjallStore {
             Err(BaseStoreError::Full(_)) => return self.reopen(),
             Err(error) => return Err(error),
         }
-        while self.compact_once()? {}
+        if self.space_backoff.allows(self.free_bytes()?) {
+            while self.compact_once()? {}
+        }
         Ok(())
     }
 
     fn compact_all(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
-        let free = files::usage(&self.path).map(|it| it.capacity.saturating_sub(it.used));
-        let free = free.map_err(io)?;
-        if free < compaction.needed_bytes(self.bytes()) {
+        // Deletes may have shrunk the output of the compaction that did not fit.
+        self.space_backoff.reset();
+        if self.free_bytes()? < compaction.needed_bytes(self.bytes()) {
             // There is no space for a major compaction, so compact incrementally.
             while self.compact_once()? {}
             return Ok(());
