@@ -1,9 +1,11 @@
 //! Goal: a cache never stops a queue, and only the keys of a cache are evicted (rule 71).
 //! Method: small capacities, a cache that writes three times as much, and killed servers.
 
+use std::net::Shutdown;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use redis_protocol::resp2::types::OwnedFrame::{self, BulkString, Integer};
+use tandem::client::block_on;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
@@ -130,8 +132,9 @@ fn a_cache_keeps_its_size_and_loses_the_nearest_expiry_first() {
 fn consumers_drain_a_queue_on_a_full_server() {
     let levels = "space_soft = 30\nspace_high = 40\nspace_hard = 50";
     let spec = with_capacity(ClusterSpec { durable: false, ..one_server(4) }, 8, levels);
-    let (_cluster, sidecar) = start_with_spec(&spec, &[]);
+    let (cluster, sidecar) = start_with_spec(&spec, &[]);
     let mut redis = sidecar.connect();
+    assert_eq!(redis.ask(&["RPUSH", "returned", "1"]), Integer(1));
     assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2", "3"]), Integer(3));
     redis.pipeline(&["SADD idle a", "XADD events 1 a b", "XGROUP CREATE events workers 0"]);
     // Servers measure their space at intervals, so more writes could exceed the consumers' share.
@@ -163,6 +166,17 @@ fn consumers_drain_a_queue_on_a_full_server() {
         let script = format!("redis.call({consume}) return redis.call('sadd', KEYS[2], ARGV[1])");
         assert_eq!(redis.ask(&["EVAL", &script, "2", "events", "busy", consume]), Integer(1));
     }
+
+    // An element whose reply cannot be written is pushed back.
+    let session = client(&cluster).session();
+    let revision = || block_on(session.describe("returned")).ok().flatten().map(|key| key.revision);
+    let before = revision().expect("the list exists");
+    let mut leaving = sidecar.connect();
+    leaving.stream().shutdown(Shutdown::Read).expect("it is connected");
+    leaving.send(&["BLPOP", "returned", "0"]);
+    wait::until("the push back", TIMEOUT, || {
+        revision().filter(|&now| now != before).ok_or_else(|| "the list is missing".to_owned())
+    });
 }
 
 #[test]

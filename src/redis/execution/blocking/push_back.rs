@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tandem_client::Only;
 use tandem_os::clock;
 use tandem_protocol::database::Database;
-use tandem_protocol::message::Condition;
+use tandem_protocol::message::{Condition, Requirement};
 use tandem_protocol::text;
 use tandem_protocol::time::Span;
 
@@ -55,18 +55,31 @@ impl PushBack {
         let parse = |args| runner.cluster.parse(&CommandCall::internal(args, self.database));
         let name = push[1].clone();
         let push = parse(push);
+        let key = self.database.key(&name);
+        // Like a move between lists, this only stores what a pop has taken, so a full server may
+        // use its reserve (rule 16).
+        let draining = Condition { key: key.clone(), requires: Requirement::Draining };
         // Popping the last element has deleted the key with its TTL. A key that exists keeps its
         // own.
         if let Some(ttl_ms) = self.ttl_ms {
-            let absent = Condition::new(self.database.key(&name), Only::Absent);
+            let absent = Condition::new(key, Only::Absent);
             let expire = parse(vec!["pexpire".into(), name, ttl_ms.to_string().into()]);
-            match runner.write_if(vec![absent], &[push.clone(), expire]).await {
+            match runner.write_if(vec![absent, draining.clone()], &[push.clone(), expire]).await {
                 Ok(true) => return RespReply::OK,
                 Ok(false) => {}
                 Err(error) => return error_reply(&error),
             }
         }
-        run_batch(runner, push).await.unwrap_or_else(|error| error)
+        match run_batch(runner, push.clone()).await.unwrap_or_else(|error| error) {
+            refusal @ RespReply::Error(Failure::OutOfSpace(_)) => {
+                match runner.write_if(vec![draining], &[push]).await {
+                    Ok(true) => RespReply::OK,
+                    Ok(false) => refusal,
+                    Err(error) => error_reply(&error),
+                }
+            }
+            reply => reply,
+        }
     }
 }
 
