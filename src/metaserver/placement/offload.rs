@@ -70,6 +70,13 @@ impl Placement {
         staying.sort_by_key(|&set| (Reverse(footprint(set).checked_ilog2()), is_primary(set), set));
         let mut receivers: Vec<&ServerAllocation> = shares.all().iter().collect();
         receivers.sort_by_cached_key(|it| (ledger.replica_count(it.server), it.server));
+        // A footprint omits the space that compactions need. So a key set that takes much of a disk
+        // would move back and forth between servers of the same size.
+        let would_refill = |to: ServerId, set| {
+            let size = shares.footprints().known(set).unwrap_or(0);
+            self.usage.was_recently_full(state.now, to)
+                && self.usage.space(to).is_some_and(|space| size > space.capacity / 3)
+        };
         [SpaceLevel::Soft, SpaceLevel::High].into_iter().find_map(|below| {
             staying.iter().find_map(|&set| {
                 let others = without(ledger.target(set), from);
@@ -78,7 +85,9 @@ impl Placement {
                     && (others.is_empty() || self.has_failed_handover(state.now, set));
                 let mut new = fitting.map(|it| it.server).filter(|&to| {
                     let mut senders = others.iter().copied().chain(is_source.then_some(from));
-                    state.is_outsider(set, to) && senders.all(|it| !self.stalls.separates(it, to))
+                    state.is_outsider(set, to)
+                        && !would_refill(to, set)
+                        && senders.all(|it| !self.stalls.separates(it, to))
                 });
                 let first = new.clone().next();
                 let to = new.find(|&to| !self.zones.conflicts(to, &others)).or(first);

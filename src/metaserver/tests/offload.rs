@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::space::DataSize;
+
 use super::*;
 
 /// The size of each key set.
@@ -269,4 +271,23 @@ fn no_replica_is_removed_before_its_replacement_is_a_member() {
     measured.until("a set is to move", |it| it.moves() == 1);
     measured.run(100);
     assert_eq!((measured.held(1).len(), measured.copies_min), (8, 2));
+}
+
+#[test]
+fn a_key_set_that_fills_every_server_stops_moving() {
+    const CAPACITY: u64 = 1 << 30;
+    let mut measured = Measured::born(1, 2, &[CAPACITY; 3]);
+    for _ in 0..100 {
+        let primary = measured.cluster.configuration(0).primary.server.0;
+        let size = DataSize { keys: 0, bytes: CAPACITY / 2 };
+        measured.cluster.send(primary, ToMeta::SetSizes(vec![(KeySet(0), size)]));
+        for server in 1..=3 {
+            let used = measured.held(server).len() as u64 * CAPACITY * 92 / 100;
+            let level = SpaceThresholds::default().level(used, CAPACITY, SpaceLevel::Ok);
+            let space = SpaceUsage { level, used, capacity: CAPACITY, ..SpaceUsage::default() };
+            measured.cluster.send(server, ToMeta::Space(space));
+        }
+        measured.cluster.run(Span::from_millis(500));
+    }
+    assert_eq!(measured.moves(), 1);
 }
