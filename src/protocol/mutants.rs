@@ -445,6 +445,10 @@ mutants! {
         "a page that a slow store has read contains writes that are later than its position";
     StalledCopyKept "stalled-copy-kept"
         "a copy that makes no progress keeps its receiver, although another server could take it";
+    RejoinAwaitsMove "rejoin-awaits-move"
+        "a member that restarts during a move waits for the move's full copy";
+    SlowLearnerUnthrottled "slow-learner-unthrottled"
+        "commits never wait for a learner that keeps falling behind";
     AbandonedCopyKept "abandoned-copy-kept"
         "a learner keeps the data of a copy that the metaserver has cancelled";
     ProposedCopyDropped "proposed-copy-dropped"

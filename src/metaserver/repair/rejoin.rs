@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 
@@ -87,8 +88,9 @@ impl Repair {
         set: KeySet,
         configuration: &'a Configuration,
     ) -> impl Iterator<Item = Member> + 'a {
-        let is_needed =
-            state.options.durable && configuration.copies() < state.ledger.target(set).len();
+        let is_needed = state.options.durable
+            && configuration.copies() < state.ledger.target(set).len()
+            && !planted(Mutant::RejoinAwaitsMove);
         let removed = self.set(set).removals.eligible().take_while(move |_| is_needed);
         removed.filter_map(move |(server, removed_at)| {
             let pair = ServerPair::new(configuration.primary.server, server);

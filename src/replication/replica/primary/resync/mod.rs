@@ -134,7 +134,7 @@ impl Resync {
 
     /// Makes commits wait for the learner in all further attempts.
     pub fn apply_backpressure(&mut self) {
-        self.needs_backpressure = true;
+        self.needs_backpressure = !planted(Mutant::SlowLearnerUnthrottled);
     }
 
     pub fn on_entries_sent(&mut self, through: Op, bytes: usize) {
