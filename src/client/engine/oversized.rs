@@ -213,10 +213,13 @@ fn unmerged(batch: &Batch) -> Batch {
 /// Whether a transaction can evaluate the batch. Only a primary knows leases and past deletes.
 fn fits_in_transaction(batch: &Batch) -> bool {
     let is_known = |only: &Only| !matches!(only, Only::AbsentSince(_));
-    batch
-        .conditions
-        .iter()
-        .all(|it| matches!(&it.requires, Requirement::Key(only) if is_known(only)))
+    let can_check = |requirement: &Requirement| match requirement {
+        Requirement::Key(only) => is_known(only),
+        // It always holds. The transaction then needs free space like any other.
+        Requirement::Draining => true,
+        _ => false,
+    };
+    batch.conditions.iter().all(|condition| can_check(&condition.requires))
         && batch.steps.iter().all(|step| match &step.action {
             StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
                 is_known(&update.only)
