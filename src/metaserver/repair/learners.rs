@@ -71,6 +71,7 @@ impl Repair {
         let timing = &cx.options.timing;
         for set in agenda.sets() {
             self.check_progress(cx.state(), placement, set);
+            self.check_rejoin_deadline(cx.state(), set);
             self.cancel_abandoned_copies(cx.state(), placement, set, batch);
             let learner = self.choose_learner(cx.state(), placement, set);
             self.cancel_obsolete_copy(cx.state(), set, learner, batch);

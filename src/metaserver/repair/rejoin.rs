@@ -4,6 +4,7 @@
 //! it rejoins first, even if it has left the target. The full copy then resumes (rule 5).
 //!
 //! Invariant: a server interrupts one full copy at most `REJOINS_MAX` times, so the copy finishes.
+//! Outside the target, it does so for at most the stall timeout.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -31,6 +32,7 @@ struct Removals {
     latest: Time,
     count: u32,
     has_lost_data: bool,
+    is_too_slow: bool,
 }
 
 /// The model checker does not run long enough for a removal to expire.
@@ -69,7 +71,9 @@ impl RemovalsDuringCopy {
 
     fn eligible(&self) -> impl Iterator<Item = (ServerId, Time)> {
         self.0.iter().filter_map(|(&server, removals)| {
-            let may_rejoin = !removals.has_lost_data && (1..=REJOINS_MAX).contains(&removals.count);
+            let may_rejoin = !removals.has_lost_data
+                && !removals.is_too_slow
+                && (1..=REJOINS_MAX).contains(&removals.count);
             may_rejoin.then_some((server, removals.latest))
         })
     }
@@ -79,6 +83,19 @@ impl Repair {
     /// A new process of `server` lacks the data of its predecessor.
     pub(crate) fn on_data_lost(&mut self, server: ServerId) {
         self.sets.iter_mut().for_each(|repair| repair.removals.on_restart(server, false));
+    }
+
+    /// Ends the priority of a server that has kept another learner waiting for the stall timeout.
+    /// A slow link or disk is a usual reason for moving a replica away.
+    pub(super) fn check_rejoin_deadline(&mut self, state: ClusterStateRef, set: KeySet) {
+        let repair = self.set_mut(set);
+        if let Some(copy) = repair.epoch.copy
+            && state.now.since(copy.issued) >= state.options.stall_timeout()
+            && state.missing_replicas(set).any(|learner| learner != copy.subject)
+            && let Some(removals) = repair.removals.0.get_mut(&copy.subject.server)
+        {
+            removals.is_too_slow = true;
+        }
     }
 
     /// The servers that can restore a missing replica of `set` sooner than its full copy.

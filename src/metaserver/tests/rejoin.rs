@@ -56,3 +56,16 @@ fn a_server_without_its_data_does_not_interrupt_the_move() {
     assert_eq!(cluster.status().servers[1].state, ServerState::Up);
     assert_eq!(holders(&mut cluster, 0), [1]);
 }
+
+#[test]
+fn a_slow_rejoin_gives_way_to_the_move() {
+    let mut cluster = moving(2);
+    cluster.fake(1).stalled_learners.insert(ServerId(2));
+    assert!(!rejoins(&mut cluster));
+    cluster.fake(1).stalled_learners.remove(&ServerId(3));
+    for _ in 0..cluster.settings.stall_timeout().as_millis() / 1_000 + 2 {
+        cluster.send(2, ToMeta::CopyProgress(vec![(KeySet(0), 1_000)]));
+        cluster.run(SECOND);
+    }
+    assert_eq!(holders(&mut cluster, 0), [1, 3]);
+}
