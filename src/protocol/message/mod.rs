@@ -80,8 +80,8 @@ pub use hello::{
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
 pub use location::ProcessLocation;
-#[doc(hidden)]
 pub use long_command::LongCommand;
+#[doc(hidden)]
 pub use meta::WriteStatus as Fate;
 pub use meta::{
     CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,

@@ -37,9 +37,13 @@ impl Primary {
         let FollowerAck { epoch, accepted, sent } = ack;
         let is_open = self.is_open();
         if let Some(follower) = self.followers.sender_mut(sender)
-            && let Some(resync) = follower.resync.as_mut().filter(|_| accepted >= follower.sent)
+            && let Some(resync) = &mut follower.resync
         {
-            resync.end_wait(ctx.now);
+            if accepted >= follower.sent {
+                resync.end_wait(ctx.now);
+            } else {
+                resync.on_backlog_accepted(ctx, accepted);
+            }
         }
         let Some(follower) = self.followers.replying(state, sender, epoch, sent) else { return };
         if accepted > state.log.prepared() || sent > ctx.now {

@@ -183,13 +183,17 @@ fn commits_wait_for_a_learner_that_has_fallen_behind_unless_it_was_stalled() {
         let early = ["2", "3"].map(|key| harness.put(key));
         assert!(early.iter().all(|&put| harness.answer(put).is_some()));
         // The attempt ends, and the next one starts when the learner has stored its backlog.
-        for _ in 0..2 {
-            harness.pass(200);
-            harness.peer(30, harness.ack(2, 3));
-        }
         let starts = |it: &WorkerHarness| {
             it.sent().filter(|message| matches!(message, PeerMessage::RunStart { .. })).count()
         };
+        harness.pass(200);
+        for accepted in 1..=3 {
+            harness.pass(if was_stalled { 200 } else { 6_000 });
+            assert_eq!(starts(&harness), 1);
+            harness.peer(30, harness.ack(2, accepted));
+        }
+        harness.pass(200);
+        harness.peer(30, harness.ack(2, 3));
         assert_eq!(starts(&harness), 2);
 
         let late = ["4", "5", "6"].map(|key| harness.put(key));

@@ -49,6 +49,8 @@ pub struct Resync {
     flow: ResyncFlowState,
     /// An earlier attempt ended because writes came faster than the learner accepted them.
     needs_backpressure: bool,
+    /// The last op of the previous attempt that the learner has acknowledged since its end.
+    backlog_accepted: Op,
     /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
     started_at: Time,
     /// The entries above this op are in the replication stream.
@@ -96,6 +98,7 @@ impl Resync {
             stage: ResyncStage::Idle { not_before },
             flow: ResyncFlowState::Running,
             needs_backpressure: false,
+            backlog_accepted: Op(0),
             started_at: not_before,
             stream_start: Op(0),
             base: None,
@@ -201,6 +204,15 @@ impl Resync {
     pub fn await_backlog(&mut self, ctx: &ReplicaContext<'_>) {
         if let ResyncStage::Idle { not_before } = &mut self.stage {
             *not_before = ctx.now + patience(ctx);
+        }
+    }
+
+    /// Keeps waiting while a slow learner works off its backlog. An attempt that started behind
+    /// the backlog would fall behind again before its first acknowledgement.
+    pub fn on_backlog_accepted(&mut self, ctx: &ReplicaContext<'_>, accepted: Op) {
+        if self.needs_backpressure && !self.is_started() && accepted > self.backlog_accepted {
+            self.backlog_accepted = accepted;
+            self.await_backlog(ctx);
         }
     }
 
