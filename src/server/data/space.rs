@@ -318,16 +318,18 @@ fn reclaim_if_due(
         // After a mass delete, all workers compact at the same time.
         let copies = store.live_bytes * workers as u64;
         let peak = thresholds.level(space.used + copies, space.capacity, space.level);
+        let has_space = peak < SpaceLevel::High;
+        trigger.on_space(has_space);
         // A cache is never quiet, so its garbage is compacted before the copy would no longer fit.
         let is_urgent = has_caches
             && trigger.has_garbage(store)
             && space.used + 2 * copies >= thresholds.eviction_bytes(space.capacity);
         // Otherwise garbage could keep a server just below `space_high` for good.
         let is_short = space.level == SpaceLevel::Soft && trigger.has_garbage(store);
-        let peak_max = if is_short { SpaceLevel::High } else { SpaceLevel::Soft };
-        if (trigger.observe(clock::now(), store) || is_urgent) && peak <= peak_max {
+        let fits = has_space || is_short && peak < SpaceLevel::Hard;
+        if (trigger.observe(clock::now(), store) || is_urgent) && fits {
             runtime.engine.reclaim(machine);
-            trigger.on_started(store);
+            trigger.on_started(store, has_space);
         }
     });
 }

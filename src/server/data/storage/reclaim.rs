@@ -72,6 +72,8 @@ pub struct ReclaimTrigger {
     achievable: f64,
     /// Likewise the lowest number of tombstones.
     tombstones_left: u64,
+    /// The last compaction had so little space that the store may have skipped it.
+    lacked_space: bool,
 }
 
 impl ReclaimTrigger {
@@ -82,6 +84,7 @@ impl ReclaimTrigger {
             quiet_since: now,
             achievable: 1.0,
             tombstones_left: 0,
+            lacked_space: false,
         }
     }
 
@@ -112,7 +115,16 @@ impl ReclaimTrigger {
         store.amplification() >= URGENT_FACTOR * self.achievable
     }
 
-    pub fn on_started(&mut self, store: StoreFootprint) {
+    /// Records whether a compaction would make the server nearly full. One that has started in
+    /// that state is repeated afterwards, if it has freed nothing.
+    pub fn on_space(&mut self, has_space: bool) {
+        if has_space && std::mem::take(&mut self.lacked_space) {
+            self.achievable = 1.0;
+        }
+    }
+
+    pub fn on_started(&mut self, store: StoreFootprint, has_space: bool) {
+        self.lacked_space = !has_space;
         self.achievable = store.amplification();
         self.tombstones_left = store.tombstones;
     }
@@ -133,6 +145,7 @@ mod tests {
         now: Time,
         backlog: u64,
         tombstones: u64,
+        has_space: bool,
     }
 
     impl ObservedStore {
@@ -142,6 +155,7 @@ mod tests {
                 now: Time(0),
                 backlog: 0,
                 tombstones: 0,
+                has_space: true,
             }
         }
 
@@ -157,9 +171,10 @@ mod tests {
                     backlog: self.backlog,
                     tombstones: self.tombstones,
                 };
+                self.trigger.on_space(self.has_space);
                 let is_due = self.trigger.observe(self.now, store);
                 if is_due {
-                    self.trigger.on_started(store);
+                    self.trigger.on_started(store, self.has_space);
                 }
                 is_due
             })
@@ -181,6 +196,16 @@ mod tests {
         assert_eq!(store.run(10_000, 10_000, MB), None);
         assert_eq!(store.run(20, 20, MB), Some(1));
         assert_eq!(store.run(20, 20, MB), None, "it is running");
+    }
+
+    #[test]
+    fn a_compaction_that_lacked_space_is_repeated_once_there_is_space() {
+        let mut store = ObservedStore::new();
+        for has_space in [false, true] {
+            store.has_space = has_space;
+            assert!(store.run(900, 100, 0).is_some());
+            assert_eq!(store.run(900, 100, 0), None);
+        }
     }
 
     #[test]
