@@ -189,7 +189,7 @@ impl MetaServer {
                 let has_data = admission == RegistrationDecision::WithData;
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
-                } else {
+                } else if self.ledger.cluster().initialized {
                     self.repair.on_data_lost(admitted.registration.server);
                     self.placement.on_data_lost(admitted.registration.server);
                 }

@@ -5,8 +5,8 @@
 //! the disk, and every other request is refused without effect.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, ReplicationChange,
-    SettingsRequest,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, LongCommand, Membership,
+    MoveCommand, ReplicationChange, SettingsRequest,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Incarnation, Member, RequestHandle, ServerId};
@@ -137,7 +137,7 @@ impl MetaServer {
                 (self.set_membership(server, membership), true)
             }
             ClusterRequest::Drain { server, drained } => {
-                (placement::drain(cx, server, drained), true)
+                (placement::drain(cx, &self.repair, server, drained), true)
             }
             ClusterRequest::SetCopies { copies } => (placement::set_replicas(cx, copies), true),
             ClusterRequest::SetReplication { change: ReplicationChange::Everywhere, dry_run } => {
@@ -160,6 +160,9 @@ impl MetaServer {
             ClusterRequest::Progress(command) => {
                 match self.placement.cancellation(cx.state(), &self.repair, command) {
                     Some(refusal) => refuse(refusal),
+                    None if command == LongCommand::Rebalance => {
+                        (self.placement.continue_rebalance(cx.state(), &self.repair), true)
+                    }
                     None => self.execute(now, command.request(), is_admin),
                 }
             }
@@ -181,6 +184,9 @@ impl MetaServer {
         match request {
             ElasticRequest::Report => {
                 ClusterAnswer::Elastic(self.placement.elastic_report(cx.state()))
+            }
+            ElasticRequest::Plan(MoveCommand::Rebalance) => {
+                self.placement.plan_new_rebalance(cx.state(), &self.repair)
             }
             ElasticRequest::Plan(command) => {
                 self.placement.dry_run(cx.state(), &self.repair, command)

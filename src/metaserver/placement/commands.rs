@@ -51,7 +51,12 @@ fn store_replicas(cx: &mut MetaContext, replicas: u16, is_everywhere: bool) -> C
 }
 
 /// Moves all replicas off `server`, or allows it to hold replicas again.
-pub(crate) fn drain(cx: &mut MetaContext, server: ServerId, is_drained: bool) -> ClusterAnswer {
+pub(crate) fn drain(
+    cx: &mut MetaContext,
+    repair: &Repair,
+    server: ServerId,
+    is_drained: bool,
+) -> ClusterAnswer {
     if !cx.registry.is_listed(server) {
         return ClusterAnswer::Refused(ClusterRefusal::UnknownServer(server));
     }
@@ -59,7 +64,14 @@ pub(crate) fn drain(cx: &mut MetaContext, server: ServerId, is_drained: bool) ->
         return ClusterAnswer::Refused(ClusterRefusal::Needed(server));
     }
     cx.ledger.set_drained(server, is_drained);
-    ClusterAnswer::Moving { left: saturating_u16(cx.ledger.replica_count(server)) }
+    // A server that has failed during its drain may become a member again (rule 80).
+    let state = cx.state();
+    let may_rejoin = |row: &&SetRow| {
+        state.is_outsider(row.set, server)
+            && repair.rejoining_servers(state, row.set).any(|id| id == server)
+    };
+    let left = state.ledger.replica_count(server) + state.ledger.sets().filter(may_rejoin).count();
+    ClusterAnswer::Moving { left: saturating_u16(left) }
 }
 
 impl Placement {
@@ -174,7 +186,15 @@ impl Placement {
     pub(crate) fn rebalance(&mut self, cx: &mut MetaContext, repair: &Repair) -> ClusterAnswer {
         self.balancer.is_cancelled = false;
         cx.ledger.release_placed();
-        let state = cx.state();
+        self.continue_rebalance(cx.state(), repair)
+    }
+
+    /// Unlike a new rebalance, this respects the moves that an administrator has made since.
+    pub(crate) fn continue_rebalance(
+        &mut self,
+        state: ClusterStateRef,
+        repair: &Repair,
+    ) -> ClusterAnswer {
         let ClusterAnswer::Plan(moves) = self.dry_run(state, repair, MoveCommand::Rebalance) else {
             unreachable!("a rebalance is never refused");
         };

@@ -37,12 +37,10 @@ impl Placement {
             detector,
         };
         let answer = match command {
-            MoveCommand::Rebalance => {
-                cx.ledger.release_placed();
-                ClusterAnswer::Noted
+            MoveCommand::Rebalance | MoveCommand::Membership(..) => ClusterAnswer::Noted,
+            MoveCommand::Drain { server, drained } => {
+                commands::drain(&mut cx, repair, server, drained)
             }
-            MoveCommand::Membership(..) => ClusterAnswer::Noted,
-            MoveCommand::Drain { server, drained } => commands::drain(&mut cx, server, drained),
             MoveCommand::SetCopies { copies } => commands::set_replicas(&mut cx, copies),
             MoveCommand::ChoosePrimary { set, server } => {
                 placement.choose_primary(cx.ledger, set, server)
@@ -67,6 +65,17 @@ impl Placement {
             to: new.target.clone(),
         });
         ClusterAnswer::Plan(moves.collect())
+    }
+
+    /// A new rebalance also moves the key sets that an administrator has placed.
+    pub(crate) fn plan_new_rebalance(
+        &self,
+        state: ClusterStateRef,
+        repair: &Repair,
+    ) -> ClusterAnswer {
+        let mut ledger = state.ledger.clone();
+        ledger.release_placed();
+        self.dry_run(ClusterStateRef { ledger: &ledger, ..state }, repair, MoveCommand::Rebalance)
     }
 
     /// Makes all target changes at once that real passes would make over time.

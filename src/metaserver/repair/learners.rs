@@ -120,7 +120,7 @@ impl Repair {
             return None;
         }
         let sources = self.possible_sources(state, set).filter_map(|id| state.available(id));
-        let rejoining = self.rejoining_members(state, set, configuration);
+        let rejoining = self.rejoining_servers(state, set).filter_map(|id| state.available(id));
         let wanted = sources
             .map(|it| (it, LearnerPurpose::RepairDamage))
             .chain(rejoining.map(|it| (it, LearnerPurpose::Rejoin)))

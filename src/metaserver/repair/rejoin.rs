@@ -11,7 +11,7 @@ use std::hash::{Hash, Hasher};
 
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
+use tandem_protocol::types::{Configuration, KeySet, ServerId};
 
 use super::former_members::FormerMembers;
 use super::{Repair, ServerPair};
@@ -98,23 +98,25 @@ impl Repair {
         }
     }
 
-    /// The servers that can restore a missing replica of `set` sooner than its full copy.
-    pub(super) fn rejoining_members<'a>(
+    /// The servers that can restore a missing replica of `set` sooner than its full copy, once they
+    /// are available.
+    pub(crate) fn rejoining_servers<'a>(
         &'a self,
         state: ClusterStateRef<'a>,
         set: KeySet,
-        configuration: &'a Configuration,
-    ) -> impl Iterator<Item = Member> + 'a {
-        let is_needed = state.options.durable
-            && configuration.copies() < state.ledger.target(set).len()
-            && !planted(Mutant::RejoinAwaitsMove);
-        let removed = self.set(set).removals.eligible().take_while(move |_| is_needed);
-        removed.filter_map(move |(server, removed_at)| {
+    ) -> impl Iterator<Item = ServerId> + 'a {
+        self.set(set).removals.eligible().filter_map(move |(server, removed_at)| {
+            let configuration = state.ledger.configuration(set)?;
             let pair = ServerPair::new(configuration.primary.server, server);
-            let can_catch_up = state.now.since(removed_at) < INCREMENTAL_DOWNTIME_MAX
+            let is_needed = configuration.copies() < state.ledger.target(set).len()
+                && !has_server(configuration, server)
+                && !planted(Mutant::RejoinAwaitsMove);
+            let can_catch_up = state.options.durable
+                && state.registry.is_listed(server)
+                && state.now.since(removed_at) < INCREMENTAL_DOWNTIME_MAX
                 && !self.links.is_avoided(state.now, pair)
                 && !self.links.is_cut(state, pair);
-            state.available(server).filter(|_| can_catch_up && !has_server(configuration, server))
+            (is_needed && can_catch_up).then_some(server)
         })
     }
 }

@@ -168,6 +168,9 @@ fn a_moved_key_set_stays_until_the_next_rebalance() {
     report_sizes(&mut cluster, |set| if set == 0 || set == other { GIB } else { 0 });
     converge(&mut cluster);
     assert_eq!(distribution(&mut cluster, &[0, other]), [0, 0, 2, 2], "after a restart");
+    let poll = ClusterRequest::Progress(tandem_protocol::message::LongCommand::Rebalance);
+    until_moved(&mut cluster, "an earlier rebalance", poll);
+    assert_eq!(distribution(&mut cluster, &[0, other]), [0, 0, 2, 2], "after a poll");
     until_moved(&mut cluster, "the rebalance", REBALANCE);
     assert_eq!(distribution(&mut cluster, &[0, other]), [1; 4]);
 }

@@ -69,3 +69,13 @@ fn a_slow_rejoin_gives_way_to_the_move() {
     }
     assert_eq!(holders(&mut cluster, 0), [1, 3]);
 }
+
+#[test]
+fn a_drain_lasts_while_its_server_may_rejoin() {
+    let mut cluster = moving(2);
+    fail(&mut cluster);
+    assert_eq!(cluster.ask(drain(2, true)), ClusterAnswer::Moving { left: 1 });
+    cluster.fake(1).stalled_learners.clear();
+    cluster.until("the drain", |it| it.ask(drain(2, true)) == ClusterAnswer::Moving { left: 0 });
+    assert_eq!(holders(&mut cluster, 0), [1, 3]);
+}
