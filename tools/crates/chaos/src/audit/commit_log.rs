@@ -186,9 +186,13 @@ impl SetLog {
             _ => {
                 let matches =
                     |it: &Effect| !matches!(it, Effect::Add(_)) && it.value() == value.as_ref();
-                let Some(index) = find(&matches) else { return unwritten() };
-                let write = self.unresolved.remove(index);
-                (Some(write.invoked), write.changes)
+                let Some(first) = find(&matches) else { return unwritten() };
+                // Deletes of one key are indistinguishable. The latest is used up, because a
+                // restart may have skipped an earlier one.
+                let Write { invoked, ref changes, .. } = self.unresolved[first];
+                let is_same = |it: &Write| it.invoked <= event.received && it.changes == *changes;
+                let latest = self.unresolved.iter().rposition(is_same).unwrap_or(first);
+                (Some(invoked), self.unresolved.remove(latest).changes)
             }
         };
         self.insert(*revision, LogEntry { invoked, acknowledged: None }, changes);

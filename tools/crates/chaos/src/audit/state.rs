@@ -231,6 +231,16 @@ mod tests {
     }
 
     #[test]
+    fn a_delivered_delete_does_not_use_up_one_that_the_watch_has_skipped() {
+        let delete = |op| unknown(write(&["a"], &Effect::Delete, op));
+        let writes = [put("a", "1", 1), delete(2), put("a", "2", 6), delete(7)];
+        let restarted = WatchRecord::Restarted { received: at(400) };
+        let events = [restarted, changed("a", "2", 6), deleted("a", 7)];
+        assert!(passes(&writes, &events, "", 300));
+        assert!(!passes(&writes, &events[1..], "", 300), "the watch has skipped nothing");
+    }
+
+    #[test]
     fn an_unknown_write_counts_only_if_the_watch_delivered_or_may_have_skipped_it() {
         let writes = [unknown(put("a", "1", 2)), put("b", "1", 3)];
         assert!(!passes(&writes, &[], "a=1 b=1", 500));

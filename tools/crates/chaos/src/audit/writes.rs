@@ -23,7 +23,7 @@ pub struct Acknowledgement {
     pub revision: Revision,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Change {
     pub key: Text,
     pub effect: Effect,
