@@ -28,7 +28,7 @@ use tandem_session::cut::SignedTime;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::backoff::FullDiskBackoff;
 use super::cuts::CutTracker;
@@ -65,6 +65,9 @@ const REPORT_INTERVAL_MS: u64 = 60_000;
 
 /// The time without a checkpoint after which a warning is logged.
 const STALL_WARNING: Span = Span::from_millis(30_000);
+
+/// Above the size limit, the archiver checks for an outage after this time without a checkpoint.
+const OUTAGE_CHECK_DELAY: Span = Span::from_millis(3_000);
 
 /// How long a shutdown waits for the final checkpoint.
 const STOP_TIMEOUT: Span = Span::from_millis(8_000);
@@ -218,6 +221,8 @@ impl Archiver<'_, '_> {
         let mut awaited: Option<TimedWatchPosition> = None;
         let mut stop: Option<PendingShutdown> = None;
         let mut warn_at = Some(clock::now() + STALL_WARNING);
+        let mut check_at = clock::now() + OUTAGE_CHECK_DELAY;
+        let mut availability = Box::pin(await_availability(self.context, &session));
         loop {
             // A watch that always has an event must not starve timers and signals.
             consume_budget().await;
@@ -243,6 +248,8 @@ impl Archiver<'_, '_> {
                     None => "its base backup was not finished",
                 }));
             }
+            // No segment can end during an outage, so its log would grow without bound.
+            let is_paused = check_at <= now && self.limiter.is_overrun();
             let mut is_signalled = false;
             tokio::select! {
                 biased;
@@ -252,7 +259,12 @@ impl Archiver<'_, '_> {
                     let mark = awaited.insert(mark?);
                     self.cuts.iter_mut().for_each(|it| it.on_mark(mark.time, &mark.position));
                 }
-                event = next_event(&mut watch) => match event? {
+                available = &mut availability, if is_paused => {
+                    available?;
+                    availability.set(await_availability(self.context, &session));
+                    check_at = clock::now() + OUTAGE_CHECK_DELAY;
+                }
+                event = next_event(&mut watch), if !is_paused => match event? {
                     WatchProgress::Started => {}
                     WatchProgress::Changed(change) => self.append(&change)?,
                     WatchProgress::Restarted => {
@@ -278,6 +290,7 @@ impl Archiver<'_, '_> {
             let Some(TimedWatchPosition { time, .. }) = reached else { continue };
             self.checkpoint(time, watch.position())?;
             warn_at = Some(clock::now() + STALL_WARNING);
+            check_at = clock::now() + OUTAGE_CHECK_DELAY;
             if let Some(stop) = &mut stop
                 && time >= stop.requested
                 && self.current.is_some()
@@ -569,6 +582,19 @@ async fn mark(session: &Session, pause: Duration) -> client::Result<TimedWatchPo
         Ok(TimedWatchPosition { time, position: session.row_watch_position().await? })
     })
     .await
+}
+
+/// Waits until every key set answers, and warns if that takes long.
+async fn await_availability(context: &BackupContext, session: &Session) -> client::Result<()> {
+    let mut marking = pin!(mark(session, Duration::ZERO));
+    if let Ok(marked) = timeout(OUTAGE_CHECK_DELAY.into(), &mut marking).await {
+        return marked.map(drop);
+    }
+    context.frontend.warn(
+        "archiving is paused, because a key set is unavailable and the archive is at its size \
+         limit; see `tandem status`",
+    );
+    marking.await.map(drop)
 }
 
 fn watch_all(session: &Session, from: WatchFrom) -> Watch {

@@ -155,6 +155,11 @@ impl<'a> SizeLimiter<'a> {
         state.budget.is_log_full && state.newest == state.current
     }
 
+    /// Whether only a new base backup can bring the archive back within its limit.
+    pub fn is_overrun(&self) -> bool {
+        self.is_log_full() && self.state().budget.excess > 0
+    }
+
     pub fn lacks_room_for_base(&self) -> bool {
         self.state().budget.lacks_room_for_base
     }

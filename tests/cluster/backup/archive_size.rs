@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use tandem::client::{Session, block_on};
-use tandem_local::{ADMIN, ports};
+use tandem_local::{ADMIN, ClusterSpec, Role, keys_led_by, ports};
 
 use super::archive::{stop_cleanly, verified_ranges};
 use crate::cluster::harness::metrics::{assert_documented, metric, until_metric};
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, path_text, served, small_cluster, wait,
+    RECOVERY_TIMEOUT, TestCluster, client, path_text, served, small_cluster, until_healthy, wait,
 };
 
 fn incompressible() -> Vec<u8> {
@@ -64,6 +64,49 @@ fn the_size_limit_starts_new_segments_and_deletes_old_ones() {
     assert!(log.contains("deleted earlier than --keep asks"), "{log}");
     let ranges = verified_ranges(&cluster, &archive);
     assert!(ranges.iter().all(|it| it["segment"] != "000001" && it["gap_from"].is_null()));
+}
+
+#[test]
+fn an_unavailable_key_set_does_not_make_the_log_grow_without_bound() {
+    let spec = ClusterSpec {
+        servers: 2,
+        replicas: 1,
+        key_sets: 2,
+        spawn: false,
+        ..ClusterSpec::default()
+    };
+    let (mut cluster, port) = (TestCluster::start(&spec), ports::consecutive(1).expect("a port"));
+    let (status, session) = (until_healthy(&client(&cluster)), client(&cluster).session());
+    let key = keys_led_by(&status.servers[0], &status, "k", 1).expect("a key").remove(0);
+    let (archive, log) = (cluster.directory().join("archive"), cluster.directory().join("errors"));
+    let mut command = archiver(&cluster, &archive, port);
+    command.arg("--max-size=1MiB").stderr(fs::File::create(&log).expect("writable"));
+    let mut running = command.spawn().expect("it runs");
+    wait::until("a recovery point", RECOVERY_TIMEOUT, || {
+        metric(port, "tandem_archive_latest_seconds")
+    });
+
+    cluster.kill(Role::Server(status.servers[1].id)).expect("the process runs");
+    let write = || {
+        served(session.put(key.clone(), incompressible()));
+    };
+    wait::until("the pause", RECOVERY_TIMEOUT, || {
+        write();
+        let text = fs::read_to_string(&log).expect("readable");
+        if text.contains("archiving is paused") { Ok(()) } else { Err(text) }
+    });
+    let size = || {
+        fs::read_dir(archive.join("000001"))
+            .expect("readable")
+            .flatten()
+            .map(|file| file.metadata().map_or(0, |metadata| metadata.len()))
+            .sum::<u64>()
+    };
+    let before = size();
+    (0..200).for_each(|_| write());
+    assert_eq!(size(), before);
+    assert!(before > 1 << 19, "{before} bytes");
+    running.kill().and_then(|()| running.wait()).expect("it runs");
 }
 
 #[test]
