@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::shared::blocked_clients::{BlockedClients, SharedWaitQueues};
-use super::shared::cursors::ScanCursorTable;
+use super::shared::cursors::{KeySetPosition, ScanCursorTable};
 use super::shared::declined_scripts::DeclinedScripts;
 use super::shared::key_cache::KeyCache;
 use super::shared::key_locks::KeyLocks;
@@ -45,6 +45,8 @@ const EVALUATIONS_MAX: usize = 1_024;
 /// What one user's commands share across threads.
 pub struct SharedExecution {
     pub(super) cursors: Mutex<ScanCursorTable>,
+    /// Where the last `RANDOMKEY` stopped reading.
+    pub(super) random_key_position: Mutex<Option<(Database, KeySetPosition)>>,
     pub(super) declined_scripts: DeclinedScripts,
     pub(super) key_cache: KeyCache,
     pub(super) key_locks: KeyLocks,
@@ -59,6 +61,7 @@ impl SharedExecution {
     pub fn new(user: Arc<UserState>) -> Arc<SharedExecution> {
         Arc::new(SharedExecution {
             cursors: Mutex::new(ScanCursorTable::new(random_number())),
+            random_key_position: Mutex::default(),
             declined_scripts: DeclinedScripts::default(),
             key_cache: KeyCache::default(),
             key_locks: KeyLocks::default(),

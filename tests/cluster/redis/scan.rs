@@ -86,3 +86,15 @@ fn a_scan_reads_each_page_once() {
     }
     assert!(requests() - before < 20);
 }
+
+#[test]
+fn repeated_calls_of_randomkey_sample_the_whole_database() {
+    let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
+    let mut redis = sidecar.connect();
+    let pairs: String = (0..1_000).map(|index| format!(" {index:03} 1")).collect();
+    redis.until_ok("SELECT 1");
+    redis.until_ok(&format!("MSET{pairs}"));
+    let keys = redis.pipeline(&["RANDOMKEY"; 25]);
+    let first_digits = keys.iter().map(|key| key.as_str().expect("a key").chars().next());
+    assert_eq!(first_digits.collect::<BTreeSet<_>>().len(), 10);
+}

@@ -105,6 +105,12 @@ impl DatabaseRange {
         [middle..end, start..middle].map(|sets| DatabaseRange { sets, ..self.clone() })
     }
 
+    /// The position in the first key set that corresponds to `other` in any key set.
+    pub fn position_like(&self, other: KeySetPosition) -> ScanPosition {
+        let set = self.sets.start;
+        ScanPosition { started: vec![KeySetPosition { set, ..other }], next_set: set + 1 }
+    }
+
     /// Reads the next keys. A page can be empty before the end of the range, after many deletes.
     ///
     /// # Errors

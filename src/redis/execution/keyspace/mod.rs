@@ -137,18 +137,26 @@ pub fn scan_reply(next: u64, names: Vec<Bytes>) -> RespReply {
     RespReply::Array(vec![RespReply::bulk(next.to_string()), RespReply::bulks(names)])
 }
 
-/// One of the first keys of a random key set.
+/// One of the next keys of a random key set. Each call continues after the candidates of the
+/// previous one, so that repeated calls sample the whole database.
 pub async fn random(
     runner: &CommandRunner,
     database: Database,
 ) -> Result<Option<Bytes>, RespReply> {
     let session = &runner.session;
-    for range in range(runner, database, b"*").await?.split_randomly(random_number() as usize) {
-        let mut next = Some(ScanPosition::default());
+    let last_position = &runner.cluster.shared.random_key_position;
+    let ranges = range(runner, database, b"*").await?.split_randomly(random_number() as usize);
+    let previous = last_position.lock().take().filter(|(known, _)| *known == database);
+    let resumed = previous.map(|(_, position)| (&ranges[0], ranges[0].position_like(position)));
+    let from_start = ranges.iter().map(|range| (range, ScanPosition::default()));
+    for (range, start) in resumed.into_iter().chain(from_start) {
+        let mut next = Some(start);
         while let Some(position) = next {
             let page = range.page(session, position, RANDOM_CANDIDATES).await;
             let (found, rest) = page.map_err(|error| error_reply(&error))?;
             if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
+                let position = rest.and_then(|rest| rest.started.into_iter().next());
+                *last_position.lock() = position.map(|position| (database, position));
                 return Ok(Some(name_of(&found[index].key)));
             }
             next = rest;
