@@ -242,6 +242,9 @@ impl Placement {
                 target.contains(&to) && !target.contains(&from)
             }
             LongCommand::Rebalance => !self.balancer.is_cancelled,
+            LongCommand::ChoosePrimary { set, server } => {
+                ledger.target(set).first() == Some(&server)
+            }
         };
         (!is_in_effect).then_some(ClusterRefusal::Cancelled)
     }

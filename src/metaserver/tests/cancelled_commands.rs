@@ -16,6 +16,8 @@ fn a_poll_does_not_restart_a_cancelled_command() {
     let floor = |copies| {
         change(ReplicationChange::MinWriteCopies(NonZeroU16::new(copies).expect("it is positive")))
     };
+    let primary =
+        |server| ClusterRequest::ChoosePrimary { set: KeySet(0), server: ServerId(server) };
     let elastic = ClusterRequest::Elastic;
     for (request, opposite) in [
         (drain(2, true), drain(2, false)),
@@ -24,6 +26,7 @@ fn a_poll_does_not_restart_a_cancelled_command() {
         (change(ReplicationChange::Everywhere), replicas(3)),
         (floor(2), floor(1)),
         (move_first(2, 3), move_first(3, 2)),
+        (primary(2), primary(1)),
         (elastic(ElasticRequest::Rebalance), elastic(ElasticRequest::Cancel)),
     ] {
         let mut cluster = MetaHarness::initialized(settings(3, 1, 2));

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterRequest, ElasticRequest, Membership, ReplicaMove, ReplicationChange};
-use crate::types::ServerId;
+use crate::types::{KeySet, ServerId};
 
 /// A command that a later command can cancel while it runs.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -14,6 +14,7 @@ pub enum LongCommand {
     SetReplication(ReplicationChange),
     MoveReplica(ReplicaMove),
     Rebalance,
+    ChoosePrimary { set: KeySet, server: ServerId },
 }
 
 impl LongCommand {
@@ -33,6 +34,9 @@ impl LongCommand {
                 LongCommand::MoveReplica(wanted)
             }
             ClusterRequest::Elastic(ElasticRequest::Rebalance) => LongCommand::Rebalance,
+            ClusterRequest::ChoosePrimary { set, server } => {
+                LongCommand::ChoosePrimary { set, server }
+            }
             _ => return None,
         })
     }
@@ -53,6 +57,9 @@ impl LongCommand {
                 ClusterRequest::MoveReplica { wanted, dry_run: false }
             }
             LongCommand::Rebalance => ClusterRequest::Elastic(ElasticRequest::Rebalance),
+            LongCommand::ChoosePrimary { set, server } => {
+                ClusterRequest::ChoosePrimary { set, server }
+            }
         }
     }
 }
