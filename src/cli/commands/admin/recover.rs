@@ -70,7 +70,7 @@ impl ClientTask for Args {
             .filter_map(|it| Some((it, replica(it)?)))
             .collect();
         if found.is_empty() {
-            refuse_during_restore(context, from, selected)?;
+            refuse_during_restore(context, Some(from), selected)?;
             let refusal = match selected {
                 Some(set) if losses.iter().any(|it| it.set == set && it.lost) => {
                     ClusterRefusal::NoOldCopy { set, server: from }
@@ -115,15 +115,16 @@ impl ClientTask for Args {
     }
 }
 
-/// A replica that is being restored is not listed yet. Denying it could lead to `admin revive`.
-fn refuse_during_restore(
+/// Fails if `from`, or any server, is restoring a stale replica. That replica is not listed yet, and
+/// `admin revive` would discard it.
+pub(super) fn refuse_during_restore(
     context: &CommandContext,
-    server: ServerId,
+    from: Option<ServerId>,
     selected: Option<KeySet>,
 ) -> Result<(), CommandError> {
     let overview = block_on(status::fetch(context, context.timeout))?;
     let restoring = overview.obstacles.iter().find(|blocked| {
-        blocked.obstacle == Obstacle::Restoring { server }
+        matches!(blocked.obstacle, Obstacle::Restoring { server } if from.is_none_or(|it| it == server))
             && selected.is_none_or(|set| blocked.sets.contains(&set))
     });
     match restoring.map(obstacles::describe) {

@@ -7,6 +7,7 @@ use tandem_protocol::view::SetState;
 use tandem_server::Exit;
 
 use super::KeySets;
+use super::recover::refuse_during_restore;
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -46,6 +47,7 @@ impl ClientTask for Args {
         let revived = if sets.is_empty() {
             Vec::new()
         } else {
+            refuse_during_restore(context, None, self.sets.one())?;
             match metaserver::request(context, ClusterRequest::Revive { sets }, context.timeout)? {
                 ClusterAnswer::Revived { sets } => sets,
                 _ => return metaserver::unexpected_response(),
