@@ -19,7 +19,7 @@
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
 //! | `former_members` | stale replicas as the last source of a damaged range |
-//! | `rejoin` | members that fail and return during a full copy |
+//! | `rejoin` | members that fail and return during another copy |
 //! | `restart` | servers that restart with their data |
 //! | `crashes` | the backoff of step 4 for servers that keep crashing |
 //! | `losses`, `lost_writes` | key sets without a replica; acknowledged writes that are lost |
@@ -209,7 +209,7 @@ impl Repair {
         let servers: BTreeSet<_> = new.members().map(|it| it.server).collect();
         assert!(servers.len() == new.copies(), "a server is a member of a key set once");
         let repair = self.set_mut(set);
-        repair.removals.on_change(cx.now, old, &new, &row.target, &repair.former_members);
+        repair.removals.on_change(cx.now, old, &new, &row.target);
         repair.former_members.on_change(old, &new, &row.target);
         row.configuration = Some(new.clone());
         row.state = SetState::Available;

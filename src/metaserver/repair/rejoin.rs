@@ -1,9 +1,9 @@
-//! Members that fail while their key set waits for a full copy, as in a move (rule 80).
+//! Members that fail while their key set waits for another copy, as in a move (rule 80).
 //!
 //! A key set has one learner at a time. Such a member needs only the writes that it has missed, so
-//! it rejoins first, even if it has left the target. The full copy then resumes (rule 5).
+//! it rejoins first, even if it has left the target. The other copy then resumes (rule 5).
 //!
-//! Invariant: a server interrupts one full copy at most `REJOINS_MAX` times, so the copy finishes.
+//! Invariant: a server interrupts one copy at most `REJOINS_MAX` times, so the copy finishes.
 //! Outside the target, it does so for at most the stall timeout.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,6 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, ServerId};
 
-use super::former_members::FormerMembers;
 use super::{Repair, ServerPair};
 use crate::context::ClusterStateRef;
 
@@ -23,7 +22,7 @@ pub(crate) const INCREMENTAL_DOWNTIME_MAX: Span = Span::from_millis(12 * 60_000)
 
 const REJOINS_MAX: u32 = 5;
 
-/// The members that one key set has lost during its current full copy.
+/// The members that one key set has lost during its current copy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RemovalsDuringCopy(BTreeMap<ServerId, Removals>);
 
@@ -43,19 +42,16 @@ impl Hash for RemovalsDuringCopy {
 }
 
 impl RemovalsDuringCopy {
-    /// `former` does not reflect the change yet.
     pub(super) fn on_change(
         &mut self,
         now: Time,
         old: &Configuration,
         new: &Configuration,
         target: &[ServerId],
-        former: &FormerMembers,
     ) {
         if target.iter().all(|&server| has_server(new, server)) {
             self.0.clear();
-        } else if target.iter().any(|&server| !has_server(old, server) && !former.contains(server))
-        {
+        } else if target.iter().any(|&server| !has_server(old, server)) {
             for member in old.members().filter(|member| !has_server(new, member.server)) {
                 let removals = self.0.entry(member.server).or_default();
                 removals.latest = now;
@@ -98,7 +94,7 @@ impl Repair {
         }
     }
 
-    /// The servers that can restore a missing replica of `set` sooner than its full copy, once they
+    /// The servers that can restore a missing replica of `set` sooner than its current copy, once they
     /// are available.
     pub(crate) fn rejoining_servers<'a>(
         &'a self,

@@ -42,6 +42,19 @@ fn a_restarted_member_rejoins_and_the_move_finishes() {
 }
 
 #[test]
+fn a_restarted_member_rejoins_during_the_copy_to_a_replaced_disk() {
+    let mut cluster = durable_cluster(settings(3, 1, 3));
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cluster.fake(1).misses.insert(ServerId(3));
+    cluster.disconnect(3);
+    cluster.until("the removal", |it| holders(it, 0) == [1, 2]);
+    cluster.fake(1).misses.clear();
+    enroll(&mut cluster, 3, None, (HERE, 5), 0);
+    cluster.run(SECOND);
+    assert!(rejoins(&mut cluster));
+}
+
+#[test]
 fn a_member_that_keeps_failing_stops_interrupting_the_move() {
     let mut cluster = moving(2);
     assert_eq!((0..10).take_while(|_| rejoins(&mut cluster)).count(), 5);
