@@ -449,6 +449,8 @@ mutants! {
         "a member that restarts during a move waits for the move's full copy";
     SlowLearnerUnthrottled "slow-learner-unthrottled"
         "commits never wait for a learner that keeps falling behind";
+    HungLookupIgnored "hung-lookup-ignored"
+        "a primary whose disk hangs keeps its role while it has no write to log";
     AbandonedCopyKept "abandoned-copy-kept"
         "a learner keeps the data of a copy that the metaserver has cancelled";
     ProposedCopyDropped "proposed-copy-dropped"

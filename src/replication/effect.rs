@@ -568,6 +568,10 @@ pub enum WorkerEvent {
         set: KeySet,
         epoch: Epoch,
     },
+    DiskHung {
+        set: KeySet,
+        epoch: Epoch,
+    },
     Resigned {
         set: KeySet,
         epoch: Epoch,

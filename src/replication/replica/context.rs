@@ -294,6 +294,12 @@ impl ReplicaContext<'_> {
         self.timing.stuck() + self.limits.large_write_allowance()
     }
 
+    /// How long a disk may stall if no other replica is known to do better, or if the stall delays
+    /// no commit, as at a learner.
+    pub(super) fn long_stall_timeout(&self) -> Span {
+        self.timing.stuck().scaled(5, 1) + self.limits.large_write_allowance()
+    }
+
     /// Schedules another attempt to open primaries, no later than `time`.
     pub(super) fn retry_open_at(&mut self, time: Time) {
         let scheduled = &mut self.pending.retry_open_at;

@@ -526,6 +526,9 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             *paused += 1;
             changed(Level::WARN, set, epoch, "key sets paused: leases expired");
         }
+        WorkerEvent::DiskHung { set, epoch } => {
+            changed(Level::WARN, set, epoch, "key sets paused: the disk does not respond")
+        }
         WorkerEvent::Resigned { set, epoch } => {
             changed(Level::INFO, set, epoch, "stepped down as primary")
         }

@@ -29,7 +29,7 @@ pub fn describe(BlockedKeySets { obstacle, sets }: &BlockedKeySets) -> (String, 
             format!("Start server {} or another replica, or check their network.", primary.0),
         ),
         Obstacle::NotOpen { primary } => (
-            format!("the primary on server {} does not open", primary.0),
+            format!("the primary on server {} does not serve requests", primary.0),
             format!("Check the log and the disk of server {}.", primary.0),
         ),
         Obstacle::ServerDown { server } => (

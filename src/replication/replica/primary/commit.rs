@@ -110,7 +110,7 @@ impl Primary {
         let mut limit = state.log.appended();
         // A handover admits no writes, so there is nothing to slow down.
         if !self.membership.blocks_writes() {
-            limit = self.followers.throttle(ctx, limit);
+            limit = self.followers.throttle(state, ctx, limit);
         }
         if let Some(cap) = self.membership.commit_cap()
             && state.is_below_write_floor(ctx.limits)

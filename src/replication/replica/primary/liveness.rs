@@ -12,7 +12,7 @@ use tandem_protocol::timing::Timing;
 
 use super::progress::Followers;
 use super::replicate::LocalLogProgress;
-use crate::effect::WorkerEvent;
+use crate::effect::{ReadToken, WorkerEvent};
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
@@ -25,11 +25,31 @@ pub struct FailureDetectionTimers {
     /// The pause started when the worker left the idle state.
     follows_idle: bool,
     last_complaint: Time,
+    /// The store's oldest lookup, and when housekeeping first saw it.
+    oldest_lookup: Option<(ReadToken, Time)>,
+    /// The disk has not responded for `ReplicaContext::long_stall_timeout`.
+    is_disk_hung: bool,
 }
 
 impl FailureDetectionTimers {
     pub fn new(now: Time) -> FailureDetectionTimers {
-        FailureDetectionTimers { paused_since: None, follows_idle: false, last_complaint: now }
+        FailureDetectionTimers {
+            paused_since: None,
+            follows_idle: false,
+            last_complaint: now,
+            oldest_lookup: None,
+            is_disk_hung: false,
+        }
+    }
+
+    pub fn is_disk_hung(&self) -> bool {
+        self.is_disk_hung
+    }
+
+    /// Records the oldest lookup that waits for the disk.
+    pub fn observe_lookup(&mut self, now: Time, oldest: Option<ReadToken>) {
+        let known = self.oldest_lookup.filter(|&(token, _)| Some(token) == oldest);
+        self.oldest_lookup = known.or(oldest.map(|token| (token, now)));
     }
 
     pub fn is_paused(&self) -> bool {
@@ -54,6 +74,8 @@ impl FailureDetectionTimers {
         if timing.complain >= explored.never {
             self.last_complaint = NO_TIME;
         }
+        // A hung lookup only adds another cause of a resignation.
+        self.oldest_lookup = None;
     }
 
     /// Complains about silent secondaries. Returns true if the primary must resign.
@@ -79,11 +101,7 @@ impl FailureDetectionTimers {
             // The time in which this server is full does not count as a stall.
             local_log.on_progress(ctx.now);
         }
-        // The primary's own disk hangs, while a secondary has a longer log and can take over.
-        if local_log.is_hung(&state.log, ctx)
-            && followers.secondaries().any(|it| it.accepted > state.log.appended())
-            && ctx.meta.is_up()
-        {
+        if self.check_disk(state, ctx, followers, local_log) && ctx.meta.is_up() {
             ctx.send_meta(ToMeta::DiskStalled { set: state.set, epoch: state.epoch() });
             return true;
         }
@@ -104,6 +122,36 @@ impl FailureDetectionTimers {
         // While this worker reads a large value, it receives nothing, although it is not cut off.
         let timeout = ctx.timing.resign + ctx.limits.large_read_allowance();
         pause >= timeout && ctx.meta.silence(ctx.now) >= timeout
+    }
+
+    /// Whether the primary's own disk hangs, while a secondary can take over.
+    fn check_disk(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        followers: &Followers,
+        local_log: &LocalLogProgress,
+    ) -> bool {
+        let (log, long) = (&state.log, ctx.long_stall_timeout());
+        let is_writing = local_log.is_writing(log);
+        let silence = local_log.silence(ctx.now);
+        // A key set may get no write that would reveal the stall, as below `min_write_copies`.
+        let is_lookup_hung = self.oldest_lookup.is_some_and(|(_, at)| ctx.now.since(at) >= long)
+            && !planted(Mutant::HungLookupIgnored);
+        let is_hung = silence >= long && (is_writing || is_lookup_hung);
+        if is_hung && !self.is_disk_hung {
+            ctx.note(WorkerEvent::DiskHung { set: state.set, epoch: state.epoch() });
+        }
+        self.is_disk_hung = is_hung;
+        followers.secondaries().any(|secondary| {
+            if is_writing {
+                silence >= ctx.progress_timeout() && secondary.accepted > log.appended()
+            } else {
+                is_hung
+                    && secondary.accepted >= log.prepared()
+                    && ctx.now.since(secondary.last_heard) < ctx.timing.complain
+            }
+        })
     }
 
     /// The worker was idle, so silent followers and expired leases are not failures (rule 27).

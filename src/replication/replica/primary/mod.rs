@@ -189,6 +189,9 @@ impl Primary {
         self.maintain_membership_change(state, ctx);
         self.maintain_resyncs(state, ctx);
         let is_open = self.is_open();
+        // The lookup of a damaged key waits for its repair, not for the disk.
+        let lookup = self.requests.reads.oldest_lookup().filter(|_| state.damage.is_empty());
+        self.liveness.observe_lookup(ctx.now, lookup);
         if !self.has_resigned()
             && self.liveness.check(state, ctx, &mut self.followers, &mut self.local_log, is_open)
         {
@@ -243,6 +246,7 @@ impl Primary {
     pub fn activity(&self, now: Time, timing: &Timing) -> ReplicaActivity {
         match self.phase {
             PrimaryPhase::Reconciling => ReplicaActivity::Reconciling,
+            PrimaryPhase::Open if self.liveness.is_disk_hung() => ReplicaActivity::Paused,
             PrimaryPhase::Open if self.has_lease(now, timing) => ReplicaActivity::Open,
             PrimaryPhase::Open if self.liveness.is_renewing_after_idle(now, timing) => {
                 ReplicaActivity::Open

@@ -131,16 +131,17 @@ impl Followers {
             .try_fold(limit, |op, it| it.has_joined.then(|| op.min(it.accepted)))
     }
 
-    /// Lowers `limit` to the op that all throttling learners have accepted (rule 60). The write
-    /// window then adapts to their delayed syncs, as it does to those of a secondary.
-    pub fn throttle(&mut self, ctx: &ReplicaContext<'_>, limit: Op) -> Op {
+    /// Lowers `limit` to the op that all throttling learners allow (rule 60). The write window then
+    /// adapts to their delayed syncs, as it does to those of a secondary.
+    pub fn throttle(&mut self, state: &ReplicaState, ctx: &ReplicaContext<'_>, limit: Op) -> Op {
         let throttled = self
-            .values()
+            .values_mut()
             .filter(|it| it.resync.as_ref().is_some_and(Resync::is_throttled))
             .filter(|it| it.has_joined && !it.is_full())
             .filter(|it| !it.is_stalled(ctx.now, ctx.progress_timeout()))
             .filter(|it| ctx.now.since(it.last_heard) < ctx.timing.complain)
-            .fold(limit, |op, it| op.min(it.accepted));
+            .filter_map(|it| it.resync.as_mut()?.commit_limit(&state.log, ctx.limits, it.accepted))
+            .fold(limit, Op::min);
         self.were_throttling = throttled < limit;
         throttled
     }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use tandem_protocol::message::{Outcome, OutcomeRelease, PeerMessage};
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{LinkId, Op, ReplicationLogEntry, RequestHandle};
 
@@ -37,10 +37,14 @@ impl LocalLogProgress {
         self.last_progress = now;
     }
 
-    /// Whether the store has confirmed none of the outstanding entries for too long.
-    pub fn is_hung(&self, log: &ReplicaLog, ctx: &ReplicaContext<'_>) -> bool {
+    /// Whether the store has entries that it has not confirmed.
+    pub fn is_writing(&self, log: &ReplicaLog) -> bool {
         log.appended() < self.submitted
-            && ctx.now.since(self.last_progress) >= ctx.progress_timeout()
+    }
+
+    /// The time since the store last confirmed an entry, or began to write.
+    pub fn silence(&self, now: Time) -> Span {
+        now.since(self.last_progress)
     }
 
     pub fn submit_new_entries(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {

@@ -7,6 +7,7 @@ mod confirmed_reads;
 mod epochs;
 mod follower_reads;
 mod halting;
+mod hung_disk;
 mod idle;
 mod leaving;
 mod losses;
@@ -395,22 +396,6 @@ fn a_rejected_resync_also_ends_the_previous_one() {
     assert!(!harness.effects.iter().any(closed), "its primary is accused of a gap");
     let lost = PeerMessage::RunLost { set: SET, run: CopyRunId(2) };
     assert!(harness.sent().any(|it| *it == lost), "its primary has to begin again");
-}
-
-#[test]
-fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
-    for (others_move, resigns) in [(true, true), (false, false)] {
-        let mut harness = open_primary(ServerLimits::default());
-        harness.hangs = true;
-        harness.put("waits for two disks");
-        if others_move {
-            harness.peer(10, harness.ack(1, 1));
-        }
-        harness.pass_with_metaserver(1_900);
-        assert!(!harness.has_resigned(), "a disk may take a while");
-        harness.pass_with_metaserver(200);
-        assert_eq!(harness.has_resigned(), resigns);
-    }
 }
 
 #[test]

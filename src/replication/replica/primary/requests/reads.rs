@@ -115,6 +115,15 @@ impl PendingStoreReads {
         self.reads.iter().any(|(_, read)| matches!(read, PendingStoreRead::GarbagePage(_)))
     }
 
+    /// The oldest read of a row or page that a request waits for. Counts and ranges may take long.
+    pub fn oldest_lookup(&self) -> Option<ReadToken> {
+        use PendingStoreRead::{Point, TaskPage, TaskRow};
+        let mut reads = self.reads.iter();
+        let oldest =
+            reads.find(|it| matches!(it.1, Point { .. } | TaskRow { .. } | TaskPage { .. }));
+        oldest.map(|&(token, _)| token)
+    }
+
     pub(super) fn has_client_reads(&self) -> bool {
         self.reads.iter().any(|(_, read)| read.handle().is_some())
     }

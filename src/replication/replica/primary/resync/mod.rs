@@ -14,6 +14,7 @@
 //! its store knows them, and then the ranges that the base lacks. Otherwise it sends all records.
 //! So an attempt continues where the last one has ended. Messages call an attempt a "run".
 
+mod pace;
 mod sender;
 
 pub use sender::{ChunkRead, ChunkSender};
@@ -25,9 +26,10 @@ use tandem_protocol::message::{
     DedupSnapshot, LeaseRequest, PeerMessage, ResyncBase, ResyncFlowState,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, RecoveryId};
 
+use self::pace::CommitPace;
 use self::sender::ChunkFlowControl;
 use super::progress::FollowerProgress;
 use super::replicate::send_prepare;
@@ -35,9 +37,11 @@ use crate::effect::{ResyncStats, WorkerEvent};
 use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
+use crate::replica::state::log::ReplicaLog;
 
-/// A learner may be silent or stalled for this many times as long as a secondary.
-const PATIENCE_FACTOR: u64 = 5;
+/// A slow learner delays commits once its backlog exceeds this fraction of the limit. So writes keep
+/// their latency while the learner can follow them.
+const BACKPRESSURE_LAG_DIVISOR: usize = 8;
 
 /// The resync of one learner, across all attempts.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -51,6 +55,7 @@ pub struct Resync {
     needs_backpressure: bool,
     /// The last op of the previous attempt that the learner has acknowledged since its end.
     backlog_accepted: Op,
+    pace: CommitPace,
     /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
     started_at: Time,
     /// The entries above this op are in the replication stream.
@@ -99,6 +104,7 @@ impl Resync {
             flow: ResyncFlowState::Running,
             needs_backpressure: false,
             backlog_accepted: Op(0),
+            pace: CommitPace::default(),
             started_at: not_before,
             stream_start: Op(0),
             base: None,
@@ -129,10 +135,29 @@ impl Resync {
         if let ResyncStage::Complete { since } = self.stage { Some(since) } else { None }
     }
 
-    /// Whether commits wait for the learner (rule 60).
+    /// Whether commits may wait for the learner (rule 60).
     pub fn is_throttled(&self) -> bool {
+        self.has_asked_for_throttling() || self.needs_backpressure && self.is_started()
+    }
+
+    fn has_asked_for_throttling(&self) -> bool {
         self.flow == ResyncFlowState::Throttled && self.is_sending()
-            || self.needs_backpressure && self.is_started()
+    }
+
+    /// The last op that may commit while a throttled learner has `accepted`, if there is a limit.
+    pub fn commit_limit(
+        &mut self,
+        log: &ReplicaLog,
+        limits: &ServerLimits,
+        accepted: Op,
+    ) -> Option<Op> {
+        let lag = log.prepared().0.saturating_sub(accepted.0);
+        let is_behind = lag > limits.learner_lag_ops_max / BACKPRESSURE_LAG_DIVISOR as u64
+            || self.unacknowledged_bytes > limits.learner_lag_bytes() / BACKPRESSURE_LAG_DIVISOR;
+        // A complete learner needs every entry to become a member.
+        let must_wait =
+            is_behind || self.has_asked_for_throttling() || self.completed_at().is_some();
+        self.pace.limit(log.committed(), accepted, must_wait)
     }
 
     /// Makes commits wait for the learner in all further attempts.
@@ -203,7 +228,7 @@ impl Resync {
     /// Delays the next attempt, whose entries would only add to the backlog of a stalled learner.
     pub fn await_backlog(&mut self, ctx: &ReplicaContext<'_>) {
         if let ResyncStage::Idle { not_before } = &mut self.stage {
-            *not_before = ctx.now + patience(ctx);
+            *not_before = ctx.now + ctx.long_stall_timeout();
         }
     }
 
@@ -254,7 +279,7 @@ impl Resync {
 
     /// Whether the learner has long been silent or stalled.
     pub fn has_failed(&self, follower: &FollowerProgress, ctx: &ReplicaContext<'_>) -> bool {
-        let timeout = patience(ctx);
+        let timeout = ctx.long_stall_timeout();
         let is_silent = ctx.now.since(follower.last_heard) >= timeout;
         // The bulk connection can be cut while the replication link still works.
         let are_chunks_stalled = matches!(&self.stage, ResyncStage::Sending(it) if it.awaits_ack())
@@ -262,11 +287,6 @@ impl Resync {
         let is_stalled = are_chunks_stalled || follower.is_stalled(ctx.now, timeout);
         is_silent || is_stalled && !follower.is_full()
     }
-}
-
-/// How long a learner may make no progress. A stalled learner delays no commit.
-fn patience(ctx: &ReplicaContext<'_>) -> Span {
-    ctx.timing.stuck().scaled(PATIENCE_FACTOR, 1) + ctx.limits.large_write_allowance()
 }
 
 /// Splits the TTL table into messages with at most `bytes_max` bytes of keys, or with a single key.
