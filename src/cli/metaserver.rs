@@ -178,8 +178,8 @@ fn explain(refusal: ClusterRefusal) -> String {
                 .to_owned()
         }
         ClusterRefusal::NoCopy { set, server } => format!(
-            "server {} has no replica of key set {}, or that replica is moving away; `tandem status \
-             --sets` lists the replicas",
+            "server {} has no replica of key set {}, or that replica is moving away; \
+             `tandem status --sets` lists the replicas",
             server.0, set.0
         ),
         ClusterRefusal::Holds { server, sets } => format!(

@@ -94,8 +94,8 @@ impl Repair {
         }
     }
 
-    /// The servers that can restore a missing replica of `set` sooner than its current copy, once they
-    /// are available.
+    /// The servers that can restore a missing replica of `set` sooner than its current copy, once
+    /// they are available.
     pub(crate) fn rejoining_servers<'a>(
         &'a self,
         state: ClusterStateRef<'a>,

@@ -115,8 +115,8 @@ impl ClientTask for Args {
     }
 }
 
-/// Fails if `from`, or any server, is restoring a stale replica. That replica is not listed yet, and
-/// `admin revive` would discard it.
+/// Fails if `from`, or any server, is restoring a stale replica. That replica is not listed yet,
+/// and `admin revive` would discard it.
 pub(super) fn refuse_during_restore(
     context: &CommandContext,
     from: Option<ServerId>,
@@ -124,7 +124,8 @@ pub(super) fn refuse_during_restore(
 ) -> Result<(), CommandError> {
     let overview = block_on(status::fetch(context, context.timeout))?;
     let restoring = overview.obstacles.iter().find(|blocked| {
-        matches!(blocked.obstacle, Obstacle::Restoring { server } if from.is_none_or(|it| it == server))
+        let Obstacle::Restoring { server } = blocked.obstacle else { return false };
+        from.is_none_or(|from| from == server)
             && selected.is_none_or(|set| blocked.sets.contains(&set))
     });
     match restoring.map(obstacles::describe) {

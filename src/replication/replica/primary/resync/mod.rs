@@ -39,8 +39,8 @@ use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
 use crate::replica::state::log::ReplicaLog;
 
-/// A slow learner delays commits once its backlog exceeds this fraction of the limit. So writes keep
-/// their latency while the learner can follow them.
+/// A slow learner delays commits once its backlog exceeds this fraction of the limit. So writes
+/// keep their latency while the learner can follow them.
 const BACKPRESSURE_LAG_DIVISOR: usize = 8;
 
 /// The resync of one learner, across all attempts.
