@@ -36,8 +36,12 @@ pub const REPLACE_AFTER: &str = "replace_after = \"10s\"";
 /// The time from the start of the lasting faults within which the cluster must recover.
 const BOUND: Span = Span::from_millis(150_000);
 
-/// How long the recovery must hold. It fits between two stalls of a disk.
+/// How long the recovery must hold.
 const STABILITY: Span = Span::from_millis(3_000);
+
+/// The same with a disk that stalls, as in the simulator. It has to fit in the 6 s between two
+/// stalls, together with the resyncs, which take 2 to 4 s.
+const STABILITY_BETWEEN_STALLS: Span = Span::from_millis(2_000);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -114,6 +118,8 @@ impl Nemesis {
 
     fn await_recovery(&self, check: &RecoveryCheck<'_>, faults: &[LastingFault]) -> Result<()> {
         let begin = clock::now();
+        let has_stalls = faults.iter().any(|it| matches!(it, LastingFault::StallingDisk(_)));
+        let stability = if has_stalls { STABILITY_BETWEEN_STALLS } else { STABILITY };
         let mut recovered_at: Option<Time> = None;
         loop {
             let is_stalled = clock::now().since(begin).0 % STALL_PERIOD.0 < STALL.0;
@@ -124,9 +130,9 @@ impl Nemesis {
             }
             let (shortfall, now) = (check.shortfall(), clock::now());
             match shortfall {
-                Ok(()) if now.since(*recovered_at.get_or_insert(now)) < STABILITY => {}
+                Ok(()) if now.since(*recovered_at.get_or_insert(now)) < stability => {}
                 Ok(()) => {
-                    let (at, took) = (now.since(self.origin), (now - STABILITY).since(begin));
+                    let (at, took) = (now.since(self.origin), (now - stability).since(begin));
                     println!("  {:7.1} s  recovered after {:.1} s", seconds(at), seconds(took));
                     return Ok(());
                 }
