@@ -86,7 +86,8 @@ pub async fn stand_by(
     let run = random()?;
     let (node, path, mut events) =
         MajorityNode::start(config, id, run, state, credentials.clone())?;
-    spawn_local(node.clone().follow_file_and_peers(config.clone(), credentials.clone(), standbys));
+    let tracker = standbys.clone();
+    spawn_local(node.clone().follow_file_and_peers(config.clone(), credentials.clone(), tracker));
     spawn_local(migration::retire_journal(node.clone(), state.path().to_owned()));
     tracing::info!(%id, "standing by");
     notify::status("standing by");
@@ -114,6 +115,8 @@ pub async fn stand_by(
     match event {
         Some(MajorityEvent::Activated(rows)) => {
             tracing::info!("a majority of the metaservers has elected this one");
+            // The last poll may be from the election, in which no standby counts as up to date.
+            node.report_voters(&standbys);
             node.activate(&rows, path, events).map(Some)
         }
         Some(MajorityEvent::ClusterStopped) => {
@@ -205,14 +208,18 @@ impl MajorityNode {
                 standbys.set_listed(file.config());
             }
             self.update_process(|it| it.certificate = Some(credentials.current().facts()));
-            self.driver.with(|store, _| {
-                standbys.set_voters(store.disk().voters(), &store.reports(clock::now()))
-            });
+            self.report_voters(&standbys);
             standbys
                 .set_active_host(self.acceptor.active_address().map(|it| it.ip().to_canonical()));
             sleep(POLL_INTERVAL).await;
             has_changed = file.has_changed() && file.reload().is_ok();
         }
+    }
+
+    fn report_voters(&self, standbys: &StandbyTracker) {
+        self.driver.with(|store, _| {
+            standbys.set_voters(store.disk().voters(), &store.reports(clock::now()))
+        });
     }
 
     fn activate(
