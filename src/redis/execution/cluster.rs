@@ -1,7 +1,7 @@
 //! One thread's access to the cluster, and what the thread knows about the cluster.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,8 +45,8 @@ const EVALUATIONS_MAX: usize = 1_024;
 /// What one user's commands share across threads.
 pub struct SharedExecution {
     pub(super) cursors: Mutex<ScanCursorTable>,
-    /// Where the last `RANDOMKEY` stopped reading.
-    pub(super) random_key_position: Mutex<Option<(Database, KeySetPosition)>>,
+    /// Where the last `RANDOMKEY` of each recently sampled database stopped reading.
+    pub(super) random_key_positions: Mutex<VecDeque<(Database, KeySetPosition)>>,
     pub(super) declined_scripts: DeclinedScripts,
     pub(super) key_cache: KeyCache,
     pub(super) key_locks: KeyLocks,
@@ -61,7 +61,7 @@ impl SharedExecution {
     pub fn new(user: Arc<UserState>) -> Arc<SharedExecution> {
         Arc::new(SharedExecution {
             cursors: Mutex::new(ScanCursorTable::new(random_number())),
-            random_key_position: Mutex::default(),
+            random_key_positions: Mutex::default(),
             declined_scripts: DeclinedScripts::default(),
             key_cache: KeyCache::default(),
             key_locks: KeyLocks::default(),

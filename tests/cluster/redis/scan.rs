@@ -92,9 +92,13 @@ fn repeated_calls_of_randomkey_sample_the_whole_database() {
     let (_cluster, sidecar) = start_sidecar(4, &["--timeout", "30s"]);
     let mut redis = sidecar.connect();
     let pairs: String = (0..1_000).map(|index| format!(" {index:03} 1")).collect();
-    redis.until_ok("SELECT 1");
-    redis.until_ok(&format!("MSET{pairs}"));
-    let keys = redis.pipeline(&["RANDOMKEY"; 25]);
-    let first_digits = keys.iter().map(|key| key.as_str().expect("a key").chars().next());
+    for database in ["SELECT 1", "SELECT 2"] {
+        redis.until_ok(database);
+        redis.until_ok(&format!("MSET{pairs}"));
+    }
+    // Sampling another database in between does not reset the position.
+    let replies = redis.pipeline(&["SELECT 1", "RANDOMKEY", "SELECT 2", "RANDOMKEY"].repeat(25));
+    let keys = replies.iter().skip(1).step_by(4);
+    let first_digits = keys.map(|key| key.as_str().expect("a key").chars().next());
     assert_eq!(first_digits.collect::<BTreeSet<_>>().len(), 10);
 }

@@ -24,6 +24,9 @@ const SCAN_COUNT_MAX: u32 = 1 << 20;
 /// `RANDOMKEY` chooses among the first keys that it finds.
 const RANDOM_CANDIDATES: RangePageSize = RangePageSize { keys_wanted: 1, keys_per_set_max: 100 };
 
+/// The databases whose position `RANDOMKEY` remembers. In any other, it starts at the first key.
+const RANDOM_DATABASES_MAX: usize = 64;
+
 /// # Errors
 /// The cluster did not serve a read or a delete.
 pub fn run<'a>(
@@ -144,9 +147,13 @@ pub async fn random(
     database: Database,
 ) -> Result<Option<Bytes>, RespReply> {
     let session = &runner.session;
-    let last_position = &runner.cluster.shared.random_key_position;
+    let positions = &runner.cluster.shared.random_key_positions;
     let ranges = range(runner, database, b"*").await?.split_randomly(random_number() as usize);
-    let previous = last_position.lock().take().filter(|(known, _)| *known == database);
+    let previous = {
+        let mut positions = positions.lock();
+        let index = positions.iter().position(|(known, _)| *known == database);
+        index.and_then(|index| positions.remove(index))
+    };
     let resumed = previous.map(|(_, position)| (&ranges[0], ranges[0].position_like(position)));
     let from_start = ranges.iter().map(|range| (range, ScanPosition::default()));
     for (range, start) in resumed.into_iter().chain(from_start) {
@@ -155,8 +162,12 @@ pub async fn random(
             let page = range.page(session, position, RANDOM_CANDIDATES).await;
             let (found, rest) = page.map_err(|error| error_reply(&error))?;
             if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
-                let position = rest.and_then(|rest| rest.started.into_iter().next());
-                *last_position.lock() = position.map(|position| (database, position));
+                if let Some(position) = rest.and_then(|rest| rest.started.into_iter().next()) {
+                    let mut positions = positions.lock();
+                    positions.retain(|(known, _)| *known != database);
+                    positions.push_front((database, position));
+                    positions.truncate(RANDOM_DATABASES_MAX);
+                }
                 return Ok(Some(name_of(&found[index].key)));
             }
             next = rest;
