@@ -8,7 +8,7 @@ use tandem_client::block_on;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Obstacle, SetLoss, StaleReplica,
+    BlockedKeySets, ClusterAnswer, ClusterRefusal, ClusterRequest, Obstacle, SetLoss, StaleReplica,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Op, ServerId};
@@ -123,15 +123,22 @@ pub(super) fn refuse_during_restore(
     selected: Option<KeySet>,
 ) -> Result<(), CommandError> {
     let overview = block_on(status::fetch(context, context.timeout))?;
-    let restoring = overview.obstacles.iter().find(|blocked| {
-        let Obstacle::Restoring { server } = blocked.obstacle else { return false };
-        from.is_none_or(|from| from == server)
-            && selected.is_none_or(|set| blocked.sets.contains(&set))
-    });
-    match restoring.map(obstacles::describe) {
+    match find_restore(&overview.obstacles, from, selected).map(obstacles::describe) {
         Some((summary, remedy)) => Err(CommandError::refused(format!("{summary} {remedy}"))),
         None => Ok(()),
     }
+}
+
+fn find_restore(
+    obstacles: &[BlockedKeySets],
+    from: Option<ServerId>,
+    selected: Option<KeySet>,
+) -> Option<&BlockedKeySets> {
+    obstacles.iter().find(|blocked| {
+        let Obstacle::Restoring { server } = blocked.obstacle else { return false };
+        from.is_none_or(|from| from == server)
+            && selected.is_none_or(|set| blocked.sets.contains(&set))
+    })
 }
 
 /// Describes the age of a stale replica, so that the operator can decide whether to use it.
@@ -182,5 +189,31 @@ fn reopen(context: &CommandContext, from: ServerId, sets: Vec<KeySet>) -> Result
             return Err(CommandError { exit: Exit::Unknown, message });
         }
         thread::sleep(metaserver::POLL_INTERVAL.min(rest.into()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a restore blocks `admin revive` and `admin recover` only for its own key sets.
+    //! Method: one lost key set, and one that server 2 is restoring.
+
+    use super::*;
+
+    #[test]
+    fn a_restore_blocks_commands_that_select_its_key_set_and_server() {
+        let restoring = Obstacle::Restoring { server: ServerId(2) };
+        let obstacles = [
+            BlockedKeySets { obstacle: Obstacle::Lost, sets: vec![KeySet(0)] },
+            BlockedKeySets { obstacle: restoring, sets: vec![KeySet(1)] },
+        ];
+        let find = |from: Option<u16>, set: Option<u16>| {
+            find_restore(&obstacles, from.map(ServerId), set.map(KeySet))
+        };
+        for (from, set) in [(None, None), (None, Some(1)), (Some(2), None), (Some(2), Some(1))] {
+            assert_eq!(find(from, set), Some(&obstacles[1]), "{from:?}, {set:?}");
+        }
+        for (from, set) in [(None, Some(0)), (Some(1), None), (Some(2), Some(0))] {
+            assert_eq!(find(from, set), None, "{from:?}, {set:?}");
+        }
     }
 }
