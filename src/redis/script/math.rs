@@ -2,35 +2,19 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use parking_lot::Mutex;
-
 use super::native::{LuaLibraryBuilder, NativeLuaCall};
 
 /// The generator of POSIX `lrand48`, so that a seed gives the same numbers as in Redis.
-#[derive(Clone, Copy, Eq, PartialEq)]
 struct Lrand48Generator(u64);
 
-/// The sequence that all scripts continue, as in Redis. A script takes it at its first draw, so
-/// that no script on another thread draws the same numbers.
-static SHARED_RANDOM: Mutex<Option<Lrand48Generator>> = Mutex::new(None);
-
-/// The random numbers of one script. Dropping it lets the next script continue the sequence.
+/// The random numbers of one script. No script continues the sequence of another, which could be
+/// that of another user.
 #[derive(Default)]
 pub struct ScriptRandom(Option<Lrand48Generator>);
 
 impl ScriptRandom {
     fn next(&mut self) -> f64 {
-        let take_shared =
-            || SHARED_RANDOM.lock().take().unwrap_or_else(Lrand48Generator::unpredictable);
-        self.0.get_or_insert_with(take_shared).next()
-    }
-}
-
-impl Drop for ScriptRandom {
-    fn drop(&mut self) {
-        if self.0.is_some() {
-            *SHARED_RANDOM.lock() = self.0;
-        }
+        self.0.get_or_insert_with(Lrand48Generator::unpredictable).next()
     }
 }
 

@@ -268,6 +268,19 @@ fn users_with_databases_are_isolated() {
 }
 
 #[test]
+fn the_seed_of_one_user_does_not_decide_the_numbers_of_another() {
+    let (_cluster, sidecar) = start("shop = { databases = [1] }\nblog = { databases = [2] }");
+    let (mut shop, mut blog) = (log_in(&sidecar, "shop", "1"), log_in(&sidecar, "blog", "2"));
+    let draw = "return {math.random(1e9), math.random(1e9)}";
+    for seed in (0..10).map(|seed| format!("math.randomseed({seed})")) {
+        let predicted = blog.ask(&["EVAL", &format!("{seed} {draw}"), "0"]);
+        blog.ask(&["EVAL", &seed, "0"]);
+        let drawn = shop.ask(&["EVAL", draw, "0"]);
+        assert!(matches!(drawn, Array(_)) && drawn != predicted, "{drawn:?}");
+    }
+}
+
+#[test]
 fn users_and_passwords_are_reloaded() {
     let (mut cluster, sidecar) = start("shop = { databases = [1] }\nblog = { databases = [2] }");
     let (mut shop, mut blog) = (log_in(&sidecar, "shop", "1"), log_in(&sidecar, "blog", "2"));
