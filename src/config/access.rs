@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, EMPTY_NAME_KEY};
 use tandem_protocol::identity;
 use tandem_protocol::message::{Access, DEFAULT_CLIENT, Grant};
 use tandem_protocol::types::Key;
@@ -25,7 +25,8 @@ const TEXT_BYTES_MAX: usize = 8 << 20;
 /// The encoded size of a client's entry, excluding its name and prefixes.
 const ENTRY_BYTES: usize = 32;
 
-/// Parses the section. Warns about names that are not in `clients`.
+/// Parses the section. Warns about names that are not in `clients`, and about a client that can
+/// fill the quota of another one's database.
 pub(super) fn access(
     root: &TomlSection<'_>,
     clients: &[Spanned<&str>],
@@ -58,12 +59,40 @@ pub(super) fn access(
         bytes += grant.read.iter().chain(&grant.write).map(|it| it.len() + 4).sum::<usize>();
         grants.insert(client.to_owned(), grant);
     }
+    if let Some((owner, database)) = database_with_quota(&grants) {
+        for name in table.keys().filter(|name| name.get_ref() != owner) {
+            let client = name.get_ref().as_ref();
+            if grants[client].write.iter().any(is_prefix_in_all_databases) {
+                let problem = format!(
+                    "its prefixes also apply in database {database}, where its keys count against \
+                     the quota of {owner}"
+                );
+                let remedy = "add `databases`, such as databases = [0]".to_owned();
+                let key = format!("access.{client}");
+                warnings.push(root.source.error(&name.span(), &key, &problem, remedy).to_string());
+            }
+        }
+    }
     if bytes > TEXT_BYTES_MAX {
         let problem = format!("the client names and prefixes total {} MiB", bytes >> 20);
         let remedy = format!("the limit is {} MiB", TEXT_BYTES_MAX >> 20);
         return Err(root.error("access", &span, problem, remedy));
     }
     Ok(Access { grants: Some(grants) })
+}
+
+/// The first client that has a quota on a whole numbered database.
+fn database_with_quota(grants: &BTreeMap<String, Grant>) -> Option<(&str, Database)> {
+    grants.iter().filter(|(_, grant)| grant.stored.is_some()).find_map(|(client, grant)| {
+        let is_granted =
+            |database: &&Database| grant.write.iter().any(|it| it == database.prefix());
+        Some((client.as_str(), *Database::ALL[1..].iter().find(is_granted)?))
+    })
+}
+
+/// The empty prefix is exempt, because it grants everything on purpose.
+fn is_prefix_in_all_databases(rule: &Key) -> bool {
+    !rule.is_empty() && !rule.starts_with(EMPTY_NAME_KEY) && !Database::is_numbered(rule)
 }
 
 fn databases(section: &TomlSection<'_>) -> Result<Option<BTreeSet<Database>>, ConfigError> {
@@ -138,6 +167,21 @@ mod tests {
         assert!(one.warnings().is_empty());
         let typo = parse("[access]\nap = {}\n").expect("it is allowed");
         assert!(typo.warnings()[0].contains("no [[client]] has this name"));
+    }
+
+    #[test]
+    fn a_prefix_that_can_fill_the_quota_of_a_database_causes_a_warning() {
+        for (app, quota, warnings) in [
+            ("write = ['app:']", ", stored = '1GiB'", 1),
+            ("write = ['app:']", "", 0),
+            ("write = ['app:'], databases = [0]", ", stored = '1GiB'", 0),
+            ("write = [''], read = ['app:']", ", stored = '1GiB'", 0),
+        ] {
+            let access = format!("[access]\napp = {{ {app} }}\n'*' = {{ databases = [2]{quota} }}");
+            let config = parse(&access).expect("the file is valid");
+            assert_eq!(config.warnings().len(), warnings, "{access}");
+            assert!(config.warnings().iter().all(|it| it.contains("also apply in database 2")));
+        }
     }
 
     #[test]
