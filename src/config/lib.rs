@@ -237,6 +237,24 @@ impl CredentialFiles {
             key: directory.join(format!("{stem}.key")),
         }
     }
+
+    /// Where a sidecar with these files finds those of its Redis users.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn users_directory(&self) -> PathBuf {
+        self.certificate.with_extension("users")
+    }
+
+    /// The files of a Redis user's client, which may be missing.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn of_user(&self, client: &str) -> CredentialFiles {
+        let (cluster, id) = (String::new(), client.to_owned());
+        let identity = Identity { cluster, role: IdentityRole::Client, id };
+        let files = CredentialFiles::in_directory(&self.users_directory(), &identity);
+        let is_own = files.certificate.file_name() == self.certificate.file_name();
+        if is_own { self.clone() } else { files }
+    }
 }
 
 /// Reads a configuration file in UTF-8 or UTF-16.

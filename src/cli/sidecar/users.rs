@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
 use tandem_client::{ClientBuilder, ClientCredentials};
-use tandem_config::{CredentialSource, RedisUser, RequiredRole, ResolvedClientConfig};
+use tandem_config::{
+    CredentialFiles, CredentialSource, RedisUser, RequiredRole, ResolvedClientConfig,
+};
 use tandem_net::TlsCredentials;
 use tandem_protocol::identity::check_name;
 use tandem_redis::{SharedSidecar, UserDefinition, UserIdentity};
@@ -86,17 +88,14 @@ impl UsersFile {
     fn define(&self, entry: &RedisUser) -> anyhow::Result<UserDefinition> {
         let mut config = self.config.clone();
         config.identity = entry.client.clone();
-        match (&entry.files, &config.credentials) {
-            (Some(files), _) => config.credentials = CredentialSource::Files(files.clone()),
-            (None, CredentialSource::Files(_)) => {
-                bail!("the sidecar has no certificate directory; set `certificate` and `key`")
-            }
-            (None, CredentialSource::Directory(directory)) => {
+        config.credentials = CredentialSource::Files(match &entry.files {
+            Some(files) => files.clone(),
+            None => {
                 let client = config.identity.get_or_insert_with(|| entry.name.clone());
                 check_name(client).ok().context("set `client` to the name of a [[client]]")?;
-                config.credentials = CredentialSource::Files(directory.of_client(client));
+                self.files_of(client)?
             }
-        }
+        });
         let credentials = ClientCredentials::select(&config, RequiredRole::ClientOnly)?;
         let hashes = entry.password_hashes.clone();
         Ok(UserDefinition {
@@ -107,6 +106,20 @@ impl UsersFile {
                 hashes.iter().any(|known| known == hash.as_ref())
             }),
         })
+    }
+
+    fn files_of(&self, client: &str) -> anyhow::Result<CredentialFiles> {
+        let files = match &self.config.credentials {
+            CredentialSource::Directory(directory) => return Ok(directory.of_client(client)),
+            CredentialSource::Files(own) => own.of_user(client),
+        };
+        ensure!(
+            files.certificate.exists(),
+            "{} does not exist; set `certificate` and `key`, or run the newest bundle of the first \
+             client in cluster.toml, which must be allowed to write all keys",
+            files.certificate.display()
+        );
+        Ok(files)
     }
 
     /// Applies each change of the file, forever. While it is invalid, the earlier users remain.

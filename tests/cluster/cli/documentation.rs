@@ -171,6 +171,41 @@ fn three_hosts_are_set_up_in_a_dozen_commands_and_a_dead_one_is_replaced() {
 }
 
 #[test]
+fn the_first_sidecar_bundle_installs_renews_and_removes_the_keys_of_its_users() {
+    let session = r#"```console
+$ tandem setup node-1 node-2 node-3
+...
+$ printf '[[client]]\nname = "shop"\n' >> cluster.toml
+$ tandem setup | grep bundles/sidecar
+bundles/sidecar-app.sh   Redis sidecar on port 6379, with the keys of 1 other client
+bundles/sidecar-shop.sh  Redis sidecar on port 6380
+$ hash=$(printf secret | sha256sum | cut -c 1-64)
+$ printf '[[user]]\nname = "%s"\npassword_sha256 = "%s"\n' shop $hash app $hash > users.toml
+$ scp ~/.cargo/bin/tandem users.toml bundles/sidecar-app.sh root@app-1:
+$ ssh root@app-1 'TANDEM_RESP_USERS=$PWD/users.toml sh sidecar-app.sh tandem'
+tandem-sidecar@app.service is running
+$ ssh root@app-1 timeout 60 redis-cli auth shop secret
+OK
+$ installed() { ssh root@app-1 cat /etc/tandem/sidecar/client-app.users/client-shop.pem; }
+$ tandem setup --renew
+...
+$ ! installed | cmp -s - certs/client-shop.pem
+$ ssh root@app-1 sh < bundles/sidecar-app.sh
+...
+$ installed | cmp - certs/client-shop.pem
+$ printf '[access]\napp = { write = ["a"] }\nshop = { write = [""] }\n' >> cluster.toml
+$ tandem setup | grep bundles/sidecar
+bundles/sidecar-app.sh   Redis sidecar on port 6379
+bundles/sidecar-shop.sh  Redis sidecar on port 6380
+$ ssh root@app-1 sh < bundles/sidecar-app.sh
+...
+$ ssh root@app-1 "find /etc -name '*.key'"
+/etc/tandem/sidecar/client-app.key
+```"#;
+    run(&format!("source '{MOCKS}/network.sh'"), session);
+}
+
+#[test]
 fn output_that_differs_in_more_than_numbers_is_detected() {
     let expected = ["stored, revision 0.1", "...", "done"].map(str::to_owned);
     assert!(matches(&expected, &["stored,  revision 0.27", "a", "b", "done"]));

@@ -10,9 +10,10 @@ use anyhow::{Result, ensure};
 use tandem_config::{ClusterConfig, CredentialFiles};
 use tandem_pki::directory::read;
 use tandem_pki::info::sections;
-use tandem_protocol::identity::IdentityRole;
+use tandem_protocol::identity::{Identity, IdentityRole};
 
 use super::host::{self, HostName, HostProcesses};
+use crate::output::counted;
 
 const FUNCTIONS: &str = include_str!("functions.sh");
 
@@ -29,6 +30,8 @@ const ARCHIVER_UNIT: (&str, &str) = unit!("tandem-archiver.service");
 
 /// The admin whose certificate the archiver uses.
 const ARCHIVER: &str = "archiver";
+
+const SIDECAR_DIRECTORY: &str = "/etc/tandem/sidecar";
 
 /// The port of the first client's sidecar. Those of further clients follow.
 const REDIS_PORT: usize = 6379;
@@ -199,8 +202,33 @@ impl Bundle {
 
     fn add_sidecar(&mut self, config: &ClusterConfig, client: &str, port: usize) -> Result<()> {
         let defaults = format!("TANDEM_RESP={port}\nOPTIONS=\n");
-        self.put_client(config, "/etc/tandem/sidecar", (IdentityRole::Client, client), &defaults)?;
-        self.start(format!("Redis sidecar on port {port}"), SIDECAR_UNIT, client);
+        self.put_client(config, SIDECAR_DIRECTORY, (IdentityRole::Client, client), &defaults)?;
+        let users = sidecar_users(config, client);
+        self.put_users(config, client, users)?;
+        let keys = match users.len() {
+            0 => String::new(),
+            count => format!(", with the keys of {}", counted(count, "other client")),
+        };
+        self.start(format!("Redis sidecar on port {port}{keys}"), SIDECAR_UNIT, client);
+        Ok(())
+    }
+
+    /// Installs the credentials of `users` for the sidecar of `client`, and removes earlier ones.
+    fn put_users(&mut self, config: &ClusterConfig, client: &str, users: &[String]) -> Result<()> {
+        let files_of = |name: &str| {
+            let (cluster, id) = (config.name().to_owned(), name.to_owned());
+            config.credential_files(&Identity { cluster, role: IdentityRole::Client, id })
+        };
+        let directory =
+            format!("{SIDECAR_DIRECTORY}/{}", file_name(&files_of(client).users_directory()));
+        let mut kept = vec![directory.clone()];
+        for CredentialFiles { certificate, key } in users.iter().map(|user| files_of(user)) {
+            for file in [key, certificate] {
+                self.call("put", &[&format!("{directory}/{}", file_name(&file)), &read(&file)?]);
+                kept.push(file_name(&file));
+            }
+        }
+        self.call("keep_only", &Vec::from_iter(kept.iter().map(String::as_str)));
         Ok(())
     }
 
@@ -209,6 +237,16 @@ impl Bundle {
         self.put_client(config, "/etc/tandem/archiver", (IdentityRole::Admin, ARCHIVER), defaults)?;
         self.start("archiver".to_owned(), ARCHIVER_UNIT, "");
         Ok(())
+    }
+}
+
+/// The other clients that can be Redis users of a client's sidecar. Only the first client has
+/// them, and only if their keys give its hosts no further access to data.
+fn sidecar_users<'a>(config: &'a ClusterConfig, client: &str) -> &'a [String] {
+    let writes_all = config.access().of(client).is_none_or(|grant| grant.writes(b""));
+    match config.clients() {
+        [first, others @ ..] if first == client && writes_all => others,
+        _ => &[],
     }
 }
 

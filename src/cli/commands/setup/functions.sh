@@ -84,6 +84,15 @@ put() {
     mv -f "$1.new" "$1"
 }
 
+# keep_only DIRECTORY NAME...: deletes the other files of a directory.
+keep_only() {
+    directory=$1
+    shift
+    for file in "$directory"/*; do
+        case " $* " in *" ${file##*/} "*) ;; *) rm -f "$file" ;; esac
+    done
+}
+
 # put_settings FILE ENDPOINTS DEFAULTS: an existing file keeps everything but its endpoints.
 put_settings() {
     others=$3
