@@ -3,15 +3,17 @@
 //! This state is only in memory, and no decision depends on it. After a failover, the sidecars
 //! report again. Whatever names a key or a channel is filtered by `[access]`.
 
+mod channels;
 mod reachability;
 mod subscribers;
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{
-    Access, ClusterAnswer, ClusterRefusal, Grant, PROFILE_TEXT_BYTES_MAX, Profiling, SidecarAnswer,
-    SidecarId, SidecarProfile, SidecarReport, SidecarRequest, SubscribersCursor, UnreachableServer,
-    WorkerAddress,
+    Access, ChannelMismatch, ClusterAnswer, ClusterRefusal, Grant, PROFILE_TEXT_BYTES_MAX,
+    Profiling, SidecarAnswer, SidecarId, SidecarProfile, SidecarReport, SidecarRequest,
+    SubscribersCursor, UnreachableServer, WorkerAddress,
 };
 use tandem_protocol::time::{Span, Time};
 
@@ -46,6 +48,8 @@ pub struct ReportedSidecar {
     pub report: SidecarReport,
     pub profile: SidecarProfile,
     unreachable: Vec<WorkerAddress>,
+    /// `None` until the sidecar has sent it, which 0.2.0 never does.
+    channel_database: Option<Database>,
     reported_at: Time,
     /// `None` once the sidecar is silent.
     registration: Option<u64>,
@@ -112,6 +116,15 @@ impl SidecarTable {
         reachability::by_server(running.map(|it| (&it.report, it.unreachable.as_slice())))
     }
 
+    /// By identity. Silent sidecars do not count.
+    #[must_use]
+    pub fn channel_mismatches(&self) -> Vec<ChannelMismatch> {
+        let running = self.sidecars().filter(|(_, sidecar)| !sidecar.is_silent());
+        channels::mismatches(running.filter_map(|(holder, sidecar)| {
+            Some((holder, sidecar.channel_database?, sidecar.report.host.as_str()))
+        }))
+    }
+
     /// `None` until the settings are known, and `Some(None)` for an unrestricted caller.
     #[must_use]
     pub fn grant_of(&self, caller: &SidecarCaller) -> Option<Option<Grant>> {
@@ -168,6 +181,12 @@ impl SidecarTable {
                 }
                 return ClusterAnswer::Noted;
             }
+            SidecarRequest::ChannelDatabase { id, database } => {
+                if let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) {
+                    sidecar.channel_database = Some(database);
+                }
+                return ClusterAnswer::Noted;
+            }
             SidecarRequest::ConsoleToken => return BUSY,
         };
         ClusterAnswer::Sidecar(Box::new(answer))
@@ -203,12 +222,14 @@ impl SidecarTable {
             self.last_registration = self.last_registration.wrapping_add(1);
             self.last_registration
         });
+        let channel_database = known.as_ref().and_then(|sidecar| sidecar.channel_database);
         let (subscribers, unreachable) =
             known.map(|sidecar| (sidecar.subscribers, sidecar.unreachable)).unwrap_or_default();
         let sidecar = ReportedSidecar {
             report,
             profile,
             unreachable,
+            channel_database,
             reported_at: now,
             registration: Some(registration),
             subscribers,

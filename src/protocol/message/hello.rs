@@ -83,6 +83,9 @@ pub const FEATURE_DISCOVERY: u64 = 1 << 52;
 /// A server that accepts scans with `may_skip`; a client that accepts `Outcome::Alive`.
 pub const FEATURE_BOUNDED_WAITS: u64 = 1 << 53;
 
+/// A metaserver that accepts `SidecarRequest::ChannelDatabase` (rule 73).
+pub const FEATURE_CHANNEL_DATABASES: u64 = 1 << 54;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_REPAIR
@@ -94,7 +97,8 @@ pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_RESUMABLE_RESYNCS
     | FEATURE_OBSTACLES
     | FEATURE_DISCOVERY
-    | FEATURE_BOUNDED_WAITS;
+    | FEATURE_BOUNDED_WAITS
+    | FEATURE_CHANNEL_DATABASES;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

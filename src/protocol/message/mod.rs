@@ -71,11 +71,11 @@ pub use elastic::{
 };
 pub use format::{FormatBlocker, FormatStatus};
 pub use hello::{
-    FEATURE_AUTOMATIC_FORMAT, FEATURE_BOUNDED_WAITS, FEATURE_COMMANDS, FEATURE_DAMAGED_LOGS,
-    FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3, FEATURE_KEY_RULES,
-    FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR,
-    FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FEATURES, FEATURES_OF_0_2_0, Hello, HelloAck,
-    LinkPurpose,
+    FEATURE_AUTOMATIC_FORMAT, FEATURE_BOUNDED_WAITS, FEATURE_CHANNEL_DATABASES, FEATURE_COMMANDS,
+    FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
+    FEATURE_KEY_RULES, FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS,
+    FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FEATURES, FEATURES_OF_0_2_0, Hello,
+    HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -110,7 +110,7 @@ pub use scrub::{
 };
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use sidecars::{
-    PROFILE_ITEMS_MAX, PROFILE_TEXT_BYTES_MAX, Profiling, SIDECAR_REPORT_INTERVAL,
+    ChannelMismatch, PROFILE_ITEMS_MAX, PROFILE_TEXT_BYTES_MAX, Profiling, SIDECAR_REPORT_INTERVAL,
     SUBSCRIBER_POLL_TIME, SidecarAnswer, SidecarId, SidecarProfile, SidecarReport, SidecarRequest,
     SidecarStatus, SlowCommand, SubscriberCount, SubscribersCursor, SubscriptionKind,
     UNREACHABLE_SERVERS_MAX, UnreachableServer, WorkerAddress,

@@ -129,6 +129,7 @@ sections! {
     61 "deployment" deployment: super::Deployment,
     /// The servers that are up, and that sidecars cannot reach.
     62 "unreachable_servers" unreachable_servers: Vec<super::UnreachableServer>,
+    63 "channel_mismatches" channel_mismatches: Vec<super::ChannelMismatch>,
 }
 
 /// A section that the reader could not get.

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{CertificateValidity, Grant, bounded};
+use crate::database::Database;
 use crate::time::Span;
 use crate::types::{Key, ServerId};
 
@@ -59,6 +60,11 @@ pub enum SidecarRequest {
         id: SidecarId,
         #[serde(deserialize_with = "bounded::list::<_, _, UNREACHABLE_SERVERS_MAX>")]
         workers: Vec<WorkerAddress>,
+    },
+    /// The database that carries the sidecar's channels. Requires `FEATURE_CHANNEL_DATABASES`.
+    ChannelDatabase {
+        id: SidecarId,
+        database: Database,
     },
 }
 
@@ -133,6 +139,15 @@ pub struct UnreachableServer {
     pub sidecars_total: u32,
     /// The hosts of the first few.
     pub hosts: Vec<String>,
+}
+
+/// Sidecars that have one identity, but exchange no messages.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ChannelMismatch {
+    /// Spelled by `Revocations::holder`.
+    pub identity: String,
+    /// The number of each channel database, with the host of one sidecar that uses it.
+    pub hosts: Vec<(u8, String)>,
 }
 
 /// What a sidecar measures while somebody looks at the keys in the console.

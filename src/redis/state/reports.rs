@@ -12,8 +12,9 @@ use futures_util::future::{join, join_all};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, Profiling, SIDECAR_REPORT_INTERVAL, SUBSCRIBER_POLL_TIME,
-    SidecarAnswer, SidecarId, SidecarReport, SidecarRequest, SubscriberCount, SubscribersCursor,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Profiling, SIDECAR_REPORT_INTERVAL,
+    SUBSCRIBER_POLL_TIME, SidecarAnswer, SidecarId, SidecarReport, SidecarRequest, SubscriberCount,
+    SubscribersCursor,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
@@ -53,6 +54,8 @@ struct Reporter {
     has_grant: bool,
     /// The metaserver may have a list of unreachable servers from this sidecar.
     has_reported_unreachable: bool,
+    /// The channel database that the metaserver has, under this registration.
+    reported_channels: Option<(u64, Database)>,
     /// The time of the previous report, and its numbers of commands and errors.
     previous: (Time, u64, u64),
     profiler: Profiler,
@@ -96,6 +99,7 @@ async fn run(server: Rc<RespServer>) {
         registration: None,
         has_grant: false,
         has_reported_unreachable: false,
+        reported_channels: None,
         previous,
         profiler,
     };
@@ -129,6 +133,7 @@ impl Reporter {
             let next =
                 started + if self.has_grant { SIDECAR_REPORT_INTERVAL } else { RETRY_INTERVAL };
             server.user.advance_to(UserPhase::Running);
+            self.report_channel_database().await;
             if Arc::ptr_eq(&server.user, &server.shared.default_user) {
                 self.report_unreachable().await;
             }
@@ -179,6 +184,20 @@ impl Reporter {
             wanted = profiling;
         }
         self.profiler.set(wanted);
+    }
+
+    async fn report_channel_database(&mut self) {
+        let (client, id) = (&self.server.cluster.client, self.id);
+        let database = self.server.cluster.user().channel_database();
+        let current = self.registration.map(|registration| (registration, database));
+        if current.is_some() && current != self.reported_channels {
+            let request = ClusterRequest::Sidecar(SidecarRequest::ChannelDatabase { id, database });
+            // An older metaserver refuses it, and is not asked again.
+            match client.request(request, REQUEST_TIMEOUT).await {
+                Ok(ClusterAnswer::Refused(ClusterRefusal::Busy)) | Err(_) => {}
+                Ok(_) => self.reported_channels = current,
+            }
+        }
     }
 
     /// Repeats the list unless it is empty, because a new metaserver does not have it.

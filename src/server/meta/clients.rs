@@ -98,6 +98,7 @@ impl MetaStatusSources {
         overview.transactions = self.transactions.total();
         overview.sidecars = self.sidecars.status();
         overview.unreachable_servers = self.sidecars.unreachable_servers(&overview.status);
+        overview.channel_mismatches = self.sidecars.channel_mismatches();
         overview.integrity = self.integrity.by_server(false);
         overview.evicted_keys = self.transactions.evicted_keys();
         self.activity.add_to(clock::now(), overview);

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{MetaserverState, Overview, ProcessLocation};
+use tandem_protocol::message::{ChannelMismatch, MetaserverState, Overview, ProcessLocation};
 use tandem_protocol::types::ServerId;
 
 use super::{ServerSummary, last_backup, metaservers};
@@ -173,7 +173,7 @@ impl ToleratedFailures {
 }
 
 impl DeploymentRisk {
-    pub const NAMES: [&str; 7] = [
+    pub const NAMES: [&str; 8] = [
         "single-metaserver",
         "metaservers-share-host",
         "metaservers-share-zone",
@@ -181,6 +181,7 @@ impl DeploymentRisk {
         "replicas-share-host",
         "replicas-share-zone",
         "no-backup",
+        "channel-databases-differ",
     ];
 
     /// The risks of the cluster. A shared zone is not listed in addition to a shared host.
@@ -231,10 +232,26 @@ impl DeploymentRisk {
                 "The cluster has no backup.".to_owned(),
                 "Run `tandem admin archive DIR` as a service, or `tandem admin backup` regularly.",
             ),
+            (
+                !overview.channel_mismatches.is_empty(),
+                overview.channel_mismatches.first().map(describe_mismatch).unwrap_or_default(),
+                "Give them the same `--resp-channel-database`, or separate client certificates.",
+            ),
         ];
         let found = DeploymentRisk::NAMES.into_iter().zip(checks).filter(|(_, check)| check.0);
         found.map(|(name, (_, summary, remedy))| DeploymentRisk { name, summary, remedy }).collect()
     }
+}
+
+/// The host names come from clients, so they are escaped.
+fn describe_mismatch(ChannelMismatch { identity, hosts }: &ChannelMismatch) -> String {
+    let uses =
+        hosts.iter().map(|(database, host)| format!("{database} on {}", host.escape_debug()));
+    format!(
+        "Sidecars of {identity} miss each other's messages, because their channel databases \
+         differ: {}.",
+        Vec::from_iter(uses).join(", ")
+    )
 }
 
 #[cfg(test)]

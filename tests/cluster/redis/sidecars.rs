@@ -44,6 +44,26 @@ fn subscriber_counts_cover_all_sidecars() {
 }
 
 #[test]
+fn status_names_sidecars_whose_channel_databases_differ() {
+    let mut cluster = small_cluster(1);
+    let until_reported = |cluster: &TestCluster, sidecars: usize, is_expected: bool| {
+        cluster.until_json_status(ADMIN, "the risk of lost messages", |status| {
+            let mut risks = status["risks"].as_array().into_iter().flatten();
+            status["sidecars"].as_array().is_some_and(|all| all.len() == sidecars)
+                && risks.any(|it| it["risk"] == "channel-databases-differ") == is_expected
+        });
+    };
+    let option = ["--resp-channel-database", "1"];
+    let _same = ["one", "two"].map(|name| Sidecar::start_named(&cluster, name, &option));
+    until_reported(&cluster, 2, false);
+    let _forgotten = Sidecar::start_named(&cluster, "forgotten", &[]);
+    until_reported(&cluster, 3, true);
+    cluster.kill(Role::Meta).expect("a running metaserver");
+    cluster.start_meta().expect("the binary starts");
+    until_reported(&cluster, 3, true);
+}
+
+#[test]
 fn a_ca_rotation_waits_for_a_forgotten_sidecar() {
     let cluster = small_cluster(1);
     let copies = cluster.directory().join("copies");

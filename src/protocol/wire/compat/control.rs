@@ -7,8 +7,8 @@ use std::borrow::Cow;
 
 use super::released::MetaRefusal;
 use crate::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_DAMAGED_LOGS,
-    FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_CHANNEL_DATABASES,
+    FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
     FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR,
     FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FormatStatus, PeerMessage, Registration,
     SidecarRequest, ToMeta,
@@ -105,6 +105,9 @@ pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
         ClusterRequest::Metaservers
         | ClusterRequest::Sidecar(SidecarRequest::Unreachable { .. }) => {
             features & FEATURE_DISCOVERY != 0
+        }
+        ClusterRequest::Sidecar(SidecarRequest::ChannelDatabase { .. }) => {
+            features & FEATURE_CHANNEL_DATABASES != 0
         }
         _ => true,
     }

@@ -10,8 +10,8 @@ use tandem_metaserver::sidecars::{SIDECARS_MAX, SidecarCaller, SidecarTable};
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, Revocations, SUBSCRIBER_POLL_TIME, SidecarRequest,
-    SidecarStatus, UnreachableServer,
+    ChannelMismatch, ClusterAnswer, ClusterRefusal, Revocations, SUBSCRIBER_POLL_TIME,
+    SidecarRequest, SidecarStatus, UnreachableServer,
 };
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::status::{ServerState, Status};
@@ -123,6 +123,10 @@ impl SidecarRegistry {
         let mut all = self.with(|state, _| state.table.unreachable_servers());
         all.retain(|unreachable| is_up(unreachable.worker.server));
         all
+    }
+
+    pub fn channel_mismatches(&self) -> Vec<ChannelMismatch> {
+        self.with(|state, _| state.table.channel_mismatches())
     }
 
     /// The content of `/console/keys.json`. `None` if the token is not valid.

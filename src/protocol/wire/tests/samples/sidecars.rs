@@ -45,6 +45,9 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let worker = WorkerAddress { server: ServerId(3), address: ([10, 0, 0, 3], 4_702).into() };
     let unreachable_servers =
         vec![UnreachableServer { worker, sidecars: 1, sidecars_total: 2, hosts: vec!["a".into()] }];
+    let database = crate::database::Database::ALL[1];
+    let channel_mismatches =
+        vec![ChannelMismatch { identity: "client/app".into(), hosts: vec![(1, "a".into())] }];
     let metaservers = vec!["meta-1:4701".to_owned()];
 
     let request = |it| Message::ClusterRequest(ClusterRequest::Sidecar(it));
@@ -66,6 +69,11 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         (
             "overview.unreachable_servers",
             overview(Overview { unreachable_servers, ..Overview::default() }),
+        ),
+        ("sidecar.channel_database", request(SidecarRequest::ChannelDatabase { id, database })),
+        (
+            "overview.channel_mismatches",
+            overview(Overview { channel_mismatches, ..Overview::default() }),
         ),
         ("refused.standby", Message::HelloRefused(HelloRefusal::standby(metaservers.clone()))),
         ("meta_request.metaservers", Message::ClusterRequest(ClusterRequest::Metaservers)),
