@@ -1,16 +1,15 @@
 //! Numbered databases, as the Redis sidecar's `SELECT` names them (rule 57).
 //!
 //! A key of database N is stored as `\0tandem{dbN}/NAME`. Database 0 has no prefix, and stores
-//! the empty name as `EMPTY_NAME_KEY`.
+//! the empty name as `EMPTY_NAME_KEY`. Each namespace has databases of its own (`keyspace`).
 
 use std::fmt;
-use std::ops::AddAssign;
 
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::de::{Error as _, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::system::is_system;
-use crate::types::Key;
+use crate::keyspace::{FUNCTIONS, Keyspace, NamespaceId, NamespacePrefix};
+use crate::types::{Key, KeySet};
 
 /// A stored key cannot be empty. This one needs format 3.
 pub const EMPTY_NAME_KEY: &[u8] = b"\0tandem{db0}/";
@@ -44,6 +43,7 @@ pub fn functions_key(client: &str) -> Key {
 pub fn is_functions_key(key: &[u8]) -> bool {
     let client = key.strip_prefix(FUNCTIONS_PREFIX).and_then(|rest| rest.strip_suffix(b"/"));
     client.is_some_and(|client| !client.contains(&b'/'))
+        || NamespacePrefix::split(key).is_some_and(|(_, rest)| rest == [FUNCTIONS])
 }
 
 /// Indexed by the number of the database.
@@ -66,40 +66,103 @@ const PREFIXES: [&[u8]; Database::COUNT as usize] = [
     b"\0tandem{db15}/",
 ];
 
-/// One of the databases 0 to 15.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize)]
-pub struct Database(u8);
+/// In the encoding of a `Database`, this precedes a database of a namespace.
+const IN_NAMESPACE: u8 = u8::MAX;
+
+/// The number of a database as a client names it, in any keyspace.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct DatabaseNumber(u8);
+
+impl DatabaseNumber {
+    /// Returns `None` if there is no database with this number.
+    #[must_use]
+    pub fn new(number: impl TryInto<u8>) -> Option<DatabaseNumber> {
+        number.try_into().ok().filter(|it| *it < Database::COUNT).map(DatabaseNumber)
+    }
+}
+
+/// A database of one keyspace. It maps the names that a client uses to stored keys.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct Database(DatabasePrefix);
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+enum DatabasePrefix {
+    /// An index of `PREFIXES`.
+    Shared(u8),
+    /// The namespace's prefix, and the number.
+    Namespace([u8; NamespacePrefix::BYTES + 1]),
+}
 
 impl Database {
     pub const COUNT: u8 = 16;
 
-    /// Database 0, which has all keys without a database prefix.
-    pub const DEFAULT: Database = Database(0);
+    /// Database 0 of the shared keyspace, which has all keys without a database prefix.
+    pub const DEFAULT: Database = Database(DatabasePrefix::Shared(0));
 
+    /// The databases of the shared keyspace.
     pub const ALL: [Database; Database::COUNT as usize] = {
         let (mut all, mut index) = ([Database::DEFAULT; Database::COUNT as usize], 0);
         while index < Database::COUNT {
-            all[index as usize] = Database(index);
+            all[index as usize] = Database(DatabasePrefix::Shared(index));
             index += 1;
         }
         all
     };
 
-    /// Returns `None` if there is no database with this number.
+    /// A database of the shared keyspace, or `None` if it has none with this number.
     #[must_use]
     pub fn new(index: impl TryInto<u8>) -> Option<Database> {
-        index.try_into().ok().filter(|it| *it < Database::COUNT).map(Database)
+        DatabaseNumber::new(index).map(|number| Keyspace::Shared.database(number))
+    }
+
+    pub(crate) fn in_keyspace(keyspace: Keyspace, DatabaseNumber(number): DatabaseNumber) -> Self {
+        Database(match keyspace {
+            Keyspace::Shared => DatabasePrefix::Shared(number),
+            Keyspace::Namespace(namespace) => {
+                let mut prefix = [number; NamespacePrefix::BYTES + 1];
+                prefix[..NamespacePrefix::BYTES].copy_from_slice(namespace.as_bytes());
+                DatabasePrefix::Namespace(prefix)
+            }
+        })
     }
 
     #[must_use]
+    #[inline]
+    pub fn keyspace(self) -> Keyspace {
+        match self.0 {
+            DatabasePrefix::Shared(_) => Keyspace::Shared,
+            DatabasePrefix::Namespace(prefix) => Keyspace::of(&prefix),
+        }
+    }
+
+    /// Another database of the same keyspace.
+    #[must_use]
+    pub fn select(self, number: DatabaseNumber) -> Database {
+        self.keyspace().database(number)
+    }
+
+    #[must_use]
+    pub fn number(self) -> DatabaseNumber {
+        DatabaseNumber(self.index())
+    }
+
+    /// Below `Database::COUNT`.
+    #[must_use]
+    #[inline]
     pub fn index(self) -> u8 {
-        self.0
+        match self.0 {
+            DatabasePrefix::Shared(index) | DatabasePrefix::Namespace([.., index]) => index,
+        }
     }
 
     /// The prefix of the database's stored keys.
     #[must_use]
-    pub fn prefix(self) -> &'static [u8] {
-        PREFIXES[usize::from(self.0)]
+    #[inline]
+    pub fn prefix(&self) -> &[u8] {
+        match &self.0 {
+            DatabasePrefix::Shared(index) => PREFIXES[usize::from(*index)],
+            DatabasePrefix::Namespace(prefix) => prefix,
+        }
     }
 
     /// The stored key for a name in this database.
@@ -119,10 +182,17 @@ impl Database {
         if self == Database::DEFAULT { name.clone() } else { [self.prefix(), name].concat().into() }
     }
 
-    /// The database of a stored key, and the key's name in it.
+    /// The database of a stored key, and the key's name in it. A key without a valid database
+    /// prefix belongs to database 0 of its keyspace.
     #[must_use]
     #[inline]
     pub fn split(key: &[u8]) -> (Database, &[u8]) {
+        if let Some((namespace, rest)) = NamespacePrefix::split(key) {
+            let numbered =
+                rest.split_first().and_then(|(it, name)| Some((DatabaseNumber::new(*it)?, name)));
+            let (number, name) = numbered.unwrap_or((DatabaseNumber(0), rest));
+            return (Keyspace::Namespace(namespace).database(number), name);
+        }
         let named = |&it: &Database| Some((it, key.strip_prefix(it.prefix())?));
         if !key.starts_with(b"\0tandem{db") {
             return (Database::DEFAULT, key);
@@ -131,80 +201,68 @@ impl Database {
         Database::ALL[1..].iter().find_map(named).unwrap_or((Database::DEFAULT, name))
     }
 
-    /// Whether `key` is a stored key of one of the databases 1 to 15, or `EMPTY_NAME_KEY`.
+    /// Whether `key` is a stored key of one of the databases 1 to 15 of the shared keyspace, or
+    /// `EMPTY_NAME_KEY`.
     #[must_use]
     #[inline]
     pub fn is_numbered(key: &[u8]) -> bool {
-        Database::split(key).1.len() != key.len()
+        key.starts_with(b"\0tandem{db") && Database::split(key).1.len() != key.len()
     }
 }
+
+impl Default for Database {
+    fn default() -> Database {
+        Database::DEFAULT
+    }
+}
+
+/// The number, which is all that 0.2.0 decodes, or `IN_NAMESPACE` and an `EncodedDatabase`.
+impl Serialize for Database {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Keyspace::Namespace(prefix) = self.keyspace() else {
+            return (self.index(),).serialize(serializer);
+        };
+        let encoded: EncodedDatabase = (prefix.id().0, prefix.key_set(), self.index());
+        (IN_NAMESPACE, encoded).serialize(serializer)
+    }
+}
+
+/// The ID and the key set of a namespace, and the number of a database.
+type EncodedDatabase = ([u8; 6], Option<KeySet>, u8);
 
 impl<'de> Deserialize<'de> for Database {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Database, D::Error> {
-        let index = u8::deserialize(deserializer)?;
-        Database::new(index).ok_or_else(|| D::Error::custom("no database has this number"))
+        deserializer.deserialize_tuple(2, DatabaseDecoder)
     }
 }
 
+struct DatabaseDecoder;
+
+impl<'de> Visitor<'de> for DatabaseDecoder {
+    type Value = Database;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a database")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Database, A::Error> {
+        let database = match fields.next_element::<u8>()? {
+            Some(IN_NAMESPACE) => {
+                fields.next_element::<EncodedDatabase>()?.and_then(|(id, set, number)| {
+                    let keyspace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId(id), set));
+                    Some(keyspace.database(DatabaseNumber::new(number)?))
+                })
+            }
+            number => number.and_then(Database::new),
+        };
+        database.ok_or_else(|| A::Error::custom("no database has this number"))
+    }
+}
+
+/// The number.
 impl fmt::Display for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// The exact number of keys in each database. System rows are not keys.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct KeyCounts([u64; Database::COUNT as usize]);
-
-impl KeyCounts {
-    /// Counts a row that did not exist before.
-    #[inline]
-    pub fn add(&mut self, key: &[u8]) {
-        if let Some(count) = self.count_of(key) {
-            *count = count.wrapping_add(1);
-        }
-    }
-
-    /// Stops counting a row. The arithmetic wraps, so a value can also hold the difference between
-    /// two counts, which `+=` applies.
-    #[inline]
-    pub fn remove(&mut self, key: &[u8]) {
-        if let Some(count) = self.count_of(key) {
-            *count = count.wrapping_sub(1);
-        }
-    }
-
-    #[must_use]
-    pub fn get(&self, database: Database) -> u64 {
-        self.0[usize::from(database.0)]
-    }
-
-    /// The number of keys in all databases.
-    #[must_use]
-    pub fn total(&self) -> u64 {
-        self.0.into_iter().fold(0, u64::wrapping_add)
-    }
-
-    #[inline]
-    fn count_of(&mut self, key: &[u8]) -> Option<&mut u64> {
-        let is_key = !is_system(key) && !is_functions_key(key);
-        is_key.then(|| &mut self.0[usize::from(Database::split(key).0.0)])
-    }
-}
-
-impl AddAssign for KeyCounts {
-    fn add_assign(&mut self, other: KeyCounts) {
-        for (count, other) in self.0.iter_mut().zip(other.0) {
-            *count = count.wrapping_add(other);
-        }
-    }
-}
-
-impl<K: AsRef<[u8]>> FromIterator<K> for KeyCounts {
-    fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> KeyCounts {
-        let mut counts = KeyCounts::default();
-        keys.into_iter().for_each(|key| counts.add(key.as_ref()));
-        counts
+        self.index().fmt(f)
     }
 }
 
@@ -233,22 +291,19 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_per_database_and_ignore_system_rows() {
-        let keys = ["a", "b", "\0tandem{db15}/a", "\0tandem{db16}/a", "\0tandem{\0\x01a"];
-        let mut counts: KeyCounts = keys.into_iter().collect();
-        let last = Database(15);
-        assert_eq!((counts.get(Database::DEFAULT), counts.get(last), counts.total()), (3, 1, 4));
-
-        let mut difference = KeyCounts::default();
-        keys[1..].iter().for_each(|key| difference.remove(key.as_bytes()));
-        counts += difference;
-        assert_eq!(counts, ["a"].into_iter().collect());
+    fn only_existing_databases_are_decoded() {
+        let decoded = [15, 16].map(|byte| postcard::from_bytes::<Database>(&[byte]).ok());
+        assert_eq!(decoded, [Some(Database::ALL[15]), None]);
     }
 
     #[test]
-    fn only_existing_databases_are_decoded() {
-        let decoded = [15, 16].map(|byte| postcard::from_bytes::<Database>(&[byte]).ok());
-        assert_eq!(decoded, [Some(Database(15)), None]);
+    fn a_database_of_a_namespace_has_a_longer_encoding() {
+        let prefix = NamespacePrefix::new(NamespaceId(*b"abcdef"), Some(KeySet(7)));
+        let databases = [Database::ALL[3], Keyspace::Namespace(prefix).databases()[3]];
+        let encoded = postcard::to_stdvec(&databases).expect("they encode");
+        assert_eq!(encoded, b"\x03\xffabcdef\x01\x07\x03");
+        assert_eq!(postcard::from_bytes(&encoded), Ok(databases));
+        assert!(postcard::from_bytes::<Database>(b"\xffabcdef\x01\x07\x10").is_err());
     }
 
     #[test]
@@ -256,6 +311,6 @@ mod tests {
         for key in ["\0tandem{db0}/a", "\0tandem{db16}/a", "\0tandem{db01}/a", "\0tandem{db1}"] {
             assert!(!Database::is_numbered(key.as_bytes()) && is_reserved(key.as_bytes()));
         }
-        assert_eq!([-1, 15, 16].map(Database::new), [None, Some(Database(15)), None]);
+        assert_eq!([-1, 15, 16].map(Database::new), [None, Some(Database::ALL[15]), None]);
     }
 }

@@ -16,6 +16,8 @@ pub mod damage;
 pub mod database;
 pub mod evaluate;
 pub mod identity;
+pub mod key_counts;
+pub mod keyspace;
 pub mod lateness;
 pub mod limits;
 mod log_entry;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::database::Database;
+use super::keyspace::{Keyspace, NamespacePrefix};
 use super::types::{KeySet, ServerId, WorkerId};
 
 /// The key set of a key: `xxh3_64(key) mod count`, seed 0. Part of the stored format: it never
@@ -37,14 +38,41 @@ impl From<u16> for Partitioner {
 }
 
 impl Partitioner {
-    /// The key set of a key. A numbered database is always placed by its tag (rule 57).
+    /// The key set of a key. A numbered database is always placed by its tag (rule 57), and a
+    /// sharded namespace by the names of its keys (rule 83).
     ///
     /// # Panics
     /// If there are no key sets.
     #[must_use]
     pub fn key_set(self, key: &[u8]) -> KeySet {
-        let tag = if self.by_tag || Database::is_numbered(key) { tag(key) } else { None };
-        key_set(tag.unwrap_or(key), self.count)
+        let (hashed, by_tag) = match NamespacePrefix::split(key).map(|(it, _)| it.key_set()) {
+            // A backup may come from a cluster with more key sets.
+            Some(Some(KeySet(set))) => return KeySet(set % self.count),
+            Some(None) => (Database::split(key).1, self.by_tag),
+            None => (key, self.by_tag || Database::is_numbered(key)),
+        };
+        key_set(if by_tag { tag(hashed).unwrap_or(hashed) } else { hashed }, self.count)
+    }
+
+    /// The key set of all keys with `prefix`, if their database or namespace is in only one.
+    ///
+    /// # Panics
+    /// If there are no key sets.
+    #[must_use]
+    pub fn sole_key_set(self, prefix: &[u8]) -> Option<KeySet> {
+        let is_in_one = match Keyspace::of(prefix) {
+            Keyspace::Shared => Database::is_numbered(prefix),
+            Keyspace::Namespace(namespace) => namespace.key_set().is_some(),
+        };
+        is_in_one.then(|| self.key_set(prefix))
+    }
+
+    /// The key sets that can have keys with `prefix`.
+    ///
+    /// # Panics
+    /// If there are no key sets.
+    pub fn key_sets_of(self, prefix: &[u8]) -> impl Iterator<Item = KeySet> + use<> {
+        self.sole_key_set(prefix).map_or(0..self.count, |set| set.0..set.0 + 1).map(KeySet)
     }
 }
 

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
     Command, DedupSnapshot, FromExecutor, PeerMessage, RecordedOutcome, RegistrationDelayReason,

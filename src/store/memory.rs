@@ -31,7 +31,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use hashbrown::HashTable;
 use tandem_protocol::damage::DamagedRanges;
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{
@@ -386,7 +386,7 @@ impl MemoryEngine {
     /// The number of keys of `set` in each database.
     #[must_use]
     pub fn counts(&self, set: KeySet) -> KeyCounts {
-        self.contents(set).counts
+        self.contents(set).counts.clone()
     }
 
     /// The size of the content of `set`.

@@ -8,7 +8,7 @@ use tandem_protocol::database::Database;
 use tandem_protocol::message::{Command, LeaseState, Refusal, Reply};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::LeaseId;
-use tandem_protocol::types::{Key, KeySet};
+use tandem_protocol::types::Key;
 use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 
 use super::{CommandPipeline, Engine, Recipient};
@@ -145,11 +145,8 @@ impl<'a> Engine<'a> {
     pub async fn count_keys_in(&self, database: Option<Database>) -> Result<u64> {
         let partitioner = self.spread().await?;
         let count = |set| Command::Count { set, database };
-        let commands = match database.filter(|it| *it != Database::DEFAULT) {
-            // A numbered database is in one key set (rule 57).
-            Some(numbered) => vec![count(partitioner.key_set(numbered.prefix()))],
-            None => (0..partitioner.count).map(KeySet).map(count).collect(),
-        };
+        let commands =
+            partitioner.key_sets_of(database.unwrap_or_default().prefix()).map(count).collect();
         let mut total = 0_u64;
         for reply in self.execute_all(commands).await {
             let Reply::Count { keys, .. } = reply? else {

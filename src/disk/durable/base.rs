@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{Incarnation, KeySet, Op, Record};
 use tandem_replication::partial_copy::PartialCopy;

@@ -163,7 +163,7 @@ impl Verifier<'_> {
                 Some(b"0".to_vec()).filter(|_| self.scope.databases().contains(&database));
             while let Some(from) = cursor {
                 let client = &mut self.shards[shard];
-                client.select(&Bytes::from_static(database.prefix()))?;
+                client.select(&database.key_prefix(&Bytes::new()))?;
                 let (next, mut names) = client.connection.scan(&from)?;
                 cursor = Some(next).filter(|next| next != b"0");
                 // A node lists leftover keys of other nodes' slots.
@@ -180,7 +180,7 @@ impl Verifier<'_> {
 
     /// Finds the keys that the source lacks.
     fn scan_tandem(&mut self) -> Result<(), VerifyError> {
-        let prefix = self.scope.database.unwrap_or_default().prefix();
+        let prefix = self.scope.database.unwrap_or_default().key_prefix(&Bytes::new());
         let mut scan = self.session.scan_keys(prefix, ScanOptions::default());
         let mut keys = Vec::new();
         loop {

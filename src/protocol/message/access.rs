@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BatchRole, Command, KeyFootprint, KeyUpdate, ReservationUse};
 use crate::database::{Database, EMPTY_NAME_KEY, functions_key, is_functions_key};
+use crate::keyspace::Keyspace;
 use crate::system::NotificationKind;
 use crate::types::Key;
 
@@ -144,8 +145,11 @@ impl Grant {
 }
 
 /// A rule applies to stored keys. Unless it names a database, it also applies to the names in every
-/// numbered database (rule 57).
+/// numbered database (rule 57). It never applies in another keyspace (rule 83).
 fn covers(rules: &[Key], prefix: &[u8]) -> bool {
+    if let keyspace @ Keyspace::Namespace(_) = Keyspace::of(prefix) {
+        return rules.iter().any(|rule| prefix.starts_with(rule) && Keyspace::of(rule) == keyspace);
+    }
     let (_, name) = Database::split(prefix);
     rules.iter().any(|rule| match name_in_database_0(rule) {
         Some(start) => name.len() == prefix.len() && prefix.starts_with(start),
@@ -158,7 +162,10 @@ fn name_in_database_0(rule: &[u8]) -> Option<&[u8]> {
 }
 
 fn is_for_all_databases(rule: &[u8]) -> bool {
-    !rule.starts_with(EMPTY_NAME_KEY) && !Database::is_numbered(rule) && !is_functions_key(rule)
+    !rule.starts_with(EMPTY_NAME_KEY)
+        && !Database::is_numbered(rule)
+        && !is_functions_key(rule)
+        && Keyspace::of(rule) == Keyspace::Shared
 }
 
 fn stored_prefixes(rule: &Key) -> impl Iterator<Item = Key> {
@@ -246,7 +253,8 @@ mod tests {
     fn a_prefix_applies_in_every_database() {
         let (one, two) = (Database::ALL[1], Database::ALL[2]);
         assert!(grant().writes(&one.key(&"app/a".into())) && !grant().reads(one.prefix()));
-        let only_one = Grant { write: vec![one.prefix().into()], ..Grant::default() };
+        let only_one =
+            Grant { write: vec![Key::copy_from_slice(one.prefix())], ..Grant::default() };
         let writes = [Database::DEFAULT, one, two].map(|it| only_one.writes(&it.key(&"a".into())));
         assert_eq!(writes, [false, true, false]);
     }

@@ -265,9 +265,10 @@ impl Command {
             | Command::ScanRows { set, .. }
             | Command::WatchRows { set, .. }
             | Command::HoldCommits { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
-            Command::Count { set, database } => {
-                KeyFootprint::Range { set: *set, prefix: database.unwrap_or_default().prefix() }
-            }
+            Command::Count { set, database } => KeyFootprint::Range {
+                set: *set,
+                prefix: database.as_ref().map_or(b"", Database::prefix),
+            },
             Command::Batch(it) => KeyFootprint::Batch(&it.batch),
             Command::Lease(it) => match &it.action {
                 LeaseAction::Acquire { value, ttl_ms, .. } => {

@@ -59,9 +59,8 @@ impl CacheRules {
         partitioner: Partitioner,
         set: KeySet,
     ) -> impl Iterator<Item = (&Key, &CacheRule)> {
-        let is_in_set = move |prefix: &Key| {
-            !Database::is_numbered(prefix) || partitioner.key_set(prefix) == set
-        };
+        let is_in_set =
+            move |prefix: &Key| partitioner.sole_key_set(prefix).is_none_or(|sole| sole == set);
         self.0.iter().filter(move |(prefix, _)| is_in_set(prefix))
     }
 }
@@ -88,10 +87,15 @@ mod tests {
     fn a_cache_has_no_key_of_another_database_and_no_internal_key() {
         let last = Database::ALL[15];
         let rule = CacheRule { bytes_max: None, except: vec!["lock:".into()] };
-        let rules =
-            CacheRules([(Key::new(), rule), (last.prefix().into(), CacheRule::default())].into());
+        let rules = CacheRules(
+            [(Key::new(), rule), (Key::copy_from_slice(last.prefix()), CacheRule::default())]
+                .into(),
+        );
         assert_eq!(rules.cache_of(b"page"), Some(&Key::new()));
-        assert_eq!(rules.cache_of(&last.key(&"lock:a".into())), Some(&last.prefix().into()));
+        assert_eq!(
+            rules.cache_of(&last.key(&"lock:a".into())),
+            Some(&Key::copy_from_slice(last.prefix()))
+        );
         let (queue, functions) = (Database::ALL[1].key(&"queue".into()), functions_key("app"));
         for key in [&b"lock:a"[..], &queue, &functions, IMPORT_CHECKPOINT_KEY, TTL_INDEX_PREFIX] {
             assert_eq!(rules.cache_of(key), None, "{}", key.escape_ascii());

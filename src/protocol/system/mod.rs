@@ -24,12 +24,13 @@ pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
 
 use crate::database::{Database, is_functions_key};
+use crate::keyspace::NamespacePrefix;
 
 /// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57)
 /// and for functions (rule 72).
 pub const RESERVED_PREFIX: &[u8] = b"\0tandem{";
 
-/// The prefix of all system rows.
+/// The prefix of all system rows, and of the keys of namespaces (rule 83).
 pub const SYSTEM_PREFIX: &[u8] = b"\0tandem{\0";
 
 /// A key that is above all system rows, and below all other keys above them.
@@ -40,14 +41,15 @@ pub const SYSTEM_END: &[u8] = b"\0tandem{\0\xff";
 pub fn is_reserved(key: &[u8]) -> bool {
     key.first() == Some(&0)
         && key.starts_with(RESERVED_PREFIX)
-        && !Database::is_numbered(key)
-        && !is_functions_key(key)
+        && (key.starts_with(SYSTEM_PREFIX) || !Database::is_numbered(key) && !is_functions_key(key))
 }
 
 #[must_use]
 #[inline]
 pub fn is_system(key: &[u8]) -> bool {
-    key.first() == Some(&0) && key.starts_with(SYSTEM_PREFIX)
+    key.first() == Some(&0)
+        && key.starts_with(SYSTEM_PREFIX)
+        && NamespacePrefix::split(key).is_none()
 }
 
 /// Whether `key` is a row of the TTL index or of the lease index.

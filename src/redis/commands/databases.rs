@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_protocol::collections::KeyEvent;
-use tandem_protocol::database::{Database, is_functions_key};
+use tandem_protocol::database::{Database, DatabaseNumber, is_functions_key};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Step, StepResult};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -59,13 +60,13 @@ pub enum DatabaseProcedure {
     CopyTo {
         from: Bytes,
         to: Bytes,
-        target: Option<Database>,
+        target: Option<DatabaseNumber>,
         replace: bool,
     },
     /// `MOVE`, until it is bound.
     MoveTo {
         key: Bytes,
-        target: Database,
+        target: DatabaseNumber,
     },
     Move {
         from: Bytes,
@@ -116,17 +117,21 @@ impl StepExecutor for DatabaseExecutor<'_> {
 ///
 /// # Errors
 /// There is no such database.
-pub fn database(arg: &[u8]) -> Result<Database, RespReply> {
+pub fn database(arg: &[u8]) -> Result<DatabaseNumber, RespReply> {
     let index = i32::try_from(number(arg)?).map_err(|_| {
         RespReply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
     })?;
-    Database::new(index).ok_or_else(|| RespReply::error("ERR DB index is out of range"))
+    DatabaseNumber::new(index).ok_or_else(|| RespReply::error("ERR DB index is out of range"))
 }
 
 /// # Errors
 /// The stored key for this name belongs to another database.
 pub fn check_name(database: Database, name: &[u8]) -> Result<(), RespReply> {
-    if database == Database::DEFAULT && (Database::is_numbered(name) || is_functions_key(name)) {
+    if database == Database::DEFAULT
+        && (Database::is_numbered(name)
+            || is_functions_key(name)
+            || Keyspace::of(name) != Keyspace::Shared)
+    {
         return Err(RespReply::error(r"ERR keys that start with \0tandem{ are reserved"));
     }
     Ok(())
@@ -182,7 +187,8 @@ pub fn shorten_missing_names(
 
 fn unused_key(key: &[u8], bytes_max: usize) -> Option<Bytes> {
     let hash = xxh3_128(key).to_be_bytes();
-    let kept = bytes_max.checked_sub(hash.len()).filter(|&kept| kept >= KEPT_BYTES_MIN)?;
+    let kept_min = Database::split(key).0.prefix().len().max(KEPT_BYTES_MIN);
+    let kept = bytes_max.checked_sub(hash.len()).filter(|&kept| kept >= kept_min)?;
     Some([&key[..kept], &hash].concat().into())
 }
 
@@ -260,7 +266,8 @@ impl CommandScope {
         has_empty_name: bool,
     ) -> Result<AtomicCommand, RespReply> {
         let database = self.database;
-        let distinct = |from: &Bytes, to: &Bytes, target: Database| {
+        let distinct = |from: &Bytes, to: &Bytes, target: DatabaseNumber| {
+            let target = database.select(target);
             check_name(target, to)?;
             if (from, database) == (to, target) {
                 return Err(RespReply::error("ERR source and destination objects are the same"));
@@ -273,7 +280,7 @@ impl CommandScope {
                 ..procedure
             }),
             AtomicCommand::Database(DatabaseProcedure::CopyTo { from, to, target, replace }) => {
-                let (from, to) = distinct(&from, &to, target.unwrap_or(database))?;
+                let (from, to) = distinct(&from, &to, target.unwrap_or(database.number()))?;
                 AtomicCommand::Copy { from, to, replace }
             }
             AtomicCommand::Database(DatabaseProcedure::MoveTo { key, target }) => {
@@ -332,5 +339,80 @@ impl DatabaseProcedure {
                 Ok(unexpected_result())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a command in a namespace touches only that namespace's keys.
+    //! Method: bind every command of the table with arguments of most syntaxes, and run those that
+    //! are procedures on keys that do not exist.
+
+    use tandem_protocol::keyspace::{NamespaceId, NamespacePrefix};
+
+    use super::*;
+    use crate::commands::table;
+
+    /// Records keys, and aborts at the first step.
+    #[derive(Default)]
+    struct Recorder(Vec<Bytes>);
+
+    impl StepExecutor for Recorder {
+        fn announce(&mut self, keys: Vec<Bytes>) -> Result<(), Interrupted> {
+            self.0.extend(keys);
+            Ok(())
+        }
+
+        fn step(&mut self, step: Step) -> Result<StepResult, Interrupted> {
+            self.0.push(step.key);
+            Err(Interrupted)
+        }
+    }
+
+    fn namespace() -> Keyspace {
+        Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), None))
+    }
+
+    fn bind(database: Database, line: &str) -> ParsedCommand {
+        let args = Vec::from_iter(line.split(' ').map(|word| Bytes::from(word.to_owned())));
+        let user = UserState::new(database.select(DatabaseNumber::default()));
+        let call = CommandCall::internal(args, database);
+        let parsed = user.parse(call.spec, &call.args);
+        CommandScope { database, user }.bind_call(&call, parsed, 1_024)
+    }
+
+    #[test]
+    fn every_command_stays_in_its_namespace() {
+        let arguments =
+            ["a", "", "a b", "a 1", "a 0 1", "a 1 1", "a b c", "1 a", "2 a b", "a 1 b", "list"];
+        let mut commands = 0;
+        for spec in table::COMMANDS.iter() {
+            let mut keys = Recorder::default();
+            for arguments in arguments {
+                match bind(namespace().databases()[0], &format!("{} {arguments}", spec.name)) {
+                    ParsedCommand::Atomic(procedure) => drop(procedure.run(&mut keys)),
+                    parsed => keys.0.extend(parsed.operations().map(|it| it.key.clone())),
+                }
+            }
+            assert!(keys.0.iter().all(|key| Keyspace::of(key) == namespace()), "{}", spec.name);
+            commands += usize::from(!keys.0.is_empty());
+        }
+        assert!(commands > 120, "only {commands} commands had valid arguments");
+    }
+
+    #[test]
+    fn the_number_of_a_target_is_relative_to_the_keyspace() {
+        let databases = namespace().databases();
+        let [from, to] = [1, 0].map(|number| databases[number].key(&"a".into()));
+        let copy = AtomicCommand::Copy { from: from.clone(), to: to.clone(), replace: false };
+        assert_eq!(bind(databases[1], "copy a a db 0"), ParsedCommand::Atomic(copy));
+        assert_eq!(bind(databases[1], "move a 0"), DatabaseProcedure::Move { from, to }.into());
+        assert!(matches!(bind(databases[1], "move a 1"), ParsedCommand::Reply(_)));
+    }
+
+    #[test]
+    fn the_shared_keyspace_cannot_name_the_key_of_a_namespace() {
+        let key = namespace().databases()[0].key(&"a".into());
+        assert!(check_name(Database::DEFAULT, &key).is_err());
     }
 }

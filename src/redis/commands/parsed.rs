@@ -1,7 +1,7 @@
 //! A parsed command, classified by how it must be executed.
 
 use bytes::Bytes;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::DatabaseNumber;
 use tandem_protocol::row::ValueKind;
 
 use super::databases::DatabaseProcedure;
@@ -139,7 +139,7 @@ pub enum LocalCommand {
     PubSub,
     Quit,
     Reset,
-    Select(Database),
+    Select(DatabaseNumber),
     Slowlog,
     Subscribe(SubscriptionKind),
     Sync,

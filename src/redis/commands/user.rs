@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, functions_key};
+use tandem_protocol::database::{Database, DatabaseNumber, functions_key};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::Grant;
 
 use super::scripts::UserScripts;
@@ -39,6 +40,7 @@ impl std::fmt::Debug for UserState {
 }
 
 impl UserState {
+    /// The user has the keyspace of this database.
     pub fn new(configured_channel_database: Database) -> Arc<UserState> {
         let channel_database = AtomicU8::new(configured_channel_database.index());
         Arc::new(UserState {
@@ -48,9 +50,14 @@ impl UserState {
         })
     }
 
+    pub fn keyspace(&self) -> Keyspace {
+        self.configured_channel_database.keyspace()
+    }
+
     /// Channels are stored with the prefix of this database, which places them in its key set.
     pub fn channel_database(&self) -> Database {
-        Database::new(self.channel_database.load(Relaxed)).unwrap_or_default()
+        let number = DatabaseNumber::new(self.channel_database.load(Relaxed));
+        self.keyspace().database(number.unwrap_or_default())
     }
 
     pub fn permissions(&self) -> Option<Arc<Restriction>> {
@@ -73,7 +80,7 @@ impl UserState {
             };
             let has_channels = prefixes.iter().any(|it| Database::split(it).0 == configured);
             let is_whole = |database: &Database| prefixes.iter().any(|it| it == database.prefix());
-            Database::ALL.into_iter().find(|it| !has_channels && is_whole(it))
+            self.keyspace().databases().into_iter().find(|it| !has_channels && is_whole(it))
         });
         self.channel_database.store(whole.unwrap_or(configured).index(), Relaxed);
         // A client that only reads cannot load functions of its own.
@@ -86,7 +93,7 @@ impl UserState {
 
     /// The stored key with the user's functions (rule 72).
     pub fn functions_key(&self) -> Bytes {
-        self.own_functions_key.read().clone().unwrap_or(Bytes::from_static(SHARED_FUNCTIONS_KEY))
+        self.own_functions_key.read().clone().unwrap_or_else(|| self.keyspace().functions_key())
     }
 
     /// Like `CommandSpec::parse`, also for the commands that use the user's scripts.

@@ -59,6 +59,7 @@ impl RespConnection {
             return;
         }
         let record = self.socket.record.clone();
+        self.database = server.cluster.user().keyspace().database(self.database.number());
         self.subscriptions = Subscriptions::default();
         self.watched.abandon();
         self.awaited_keys = AwaitedKeys::default();

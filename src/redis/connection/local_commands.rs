@@ -43,7 +43,7 @@ impl RespConnection {
             LocalCommand::PubSub => {
                 return self.server.cluster.user().subscribers.describe(&args[1], &args[2..]);
             }
-            LocalCommand::Select(database) => self.database = database,
+            LocalCommand::Select(number) => self.database = self.database.select(number),
             LocalCommand::Quit => self.socket.is_closing = true,
             LocalCommand::Reset => {
                 self.reset();

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use tandem_client::Only;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::DatabaseNumber;
 
 use super::RespConnection;
 use crate::commands::databases::database;
@@ -35,7 +35,7 @@ pub struct MultiState {
     reservation: Option<BufferReservation>,
     is_aborted: bool,
     /// The database of the latest valid `SELECT` in the queue.
-    selected: Option<Database>,
+    selected: Option<DatabaseNumber>,
 }
 
 impl MultiState {
@@ -85,7 +85,7 @@ impl MultiState {
         if spec.has(CommandFlag::SelectsDatabase) {
             self.selected = database(&args[1]).ok().or(self.selected);
         }
-        let database = self.selected.unwrap_or(call.database);
+        let database = self.selected.map_or(call.database, |number| call.database.select(number));
         // Redis would accept the key, so the other writes must not be applied without this one.
         let queued = CommandCall { spec, args: args.clone(), database };
         if spec.is_write
@@ -228,8 +228,8 @@ impl RespConnection {
                 ParsedCommand::Reply(RespReply::OK)
             }
             // The keys of earlier commands already have their prefix.
-            (&ParsedCommand::Local(LocalCommand::Select(database), _), None) => {
-                self.database = database;
+            (&ParsedCommand::Local(LocalCommand::Select(number), _), None) => {
+                self.database = self.database.select(number);
                 ParsedCommand::Reply(RespReply::OK)
             }
             (ParsedCommand::Local(LocalCommand::Exec, _), Some(multi))

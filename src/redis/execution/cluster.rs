@@ -105,7 +105,7 @@ impl ClusterAccess {
                 options.timeout,
                 options.reply_bytes_max,
             ),
-            scopes: Database::ALL.map(scope),
+            scopes: shared.user.keyspace().databases().map(scope),
             shared,
             options,
             client,

@@ -99,17 +99,17 @@ async fn start_watches(
     table: &Rc<TrackingTable>,
 ) -> Result<Vec<KeySetWatch>, RespReply> {
     let partitioner = cluster.partitioner().await?;
-    let prefixes = restriction.map_or(vec![Bytes::new()], |restriction| {
-        let within =
-            |database: Database| restriction.prefixes_within(database, &database.prefix().into());
-        Database::ALL.into_iter().flat_map(within).collect()
-    });
-    let watched = prefixes.iter().flat_map(|prefix| {
-        let sets = (0..partitioner.count).map(KeySet);
-        let has_keys =
-            |set: &KeySet| !Database::is_numbered(prefix) || partitioner.key_set(prefix) == *set;
-        Vec::from_iter(sets.filter(has_keys).map(|set| (set, prefix.clone())))
-    });
+    let keyspace = cluster.user().keyspace();
+    let prefixes =
+        restriction.map_or(vec![Bytes::copy_from_slice(keyspace.prefix())], |restriction| {
+            let within = |database: Database| {
+                restriction.prefixes_within(database, &database.key_prefix(&Bytes::new()))
+            };
+            keyspace.databases().into_iter().flat_map(within).collect()
+        });
+    let watched = prefixes
+        .iter()
+        .flat_map(|prefix| partitioner.key_sets_of(prefix).map(|set| (set, prefix.clone())));
     let session = cluster.session.engine().for_watch().with_timeout(POLL_TIMEOUT);
     let start = async |(set, prefix): (KeySet, Bytes)| {
         let reached = Cell::new(position(&cluster.session, set, &prefix).await?);

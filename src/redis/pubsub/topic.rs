@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tandem_protocol::collections::glob;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, DatabaseNumber};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::system::NotificationKind;
 use tandem_protocol::types::{Key, KeySet};
@@ -64,24 +64,29 @@ impl Topic {
         let is_pattern = self.kind == SubscriptionKind::Pattern;
         let literal = if is_pattern { glob::prefix(&self.name).into() } else { self.name.clone() };
         let source = |kind, prefix: Key, is_whole_name: bool, is_optional| {
-            let (is_in_database, prefix) = match kind {
-                NotificationKind::KeyEvents => (Database::is_numbered(&prefix), prefix),
-                _ => (channels != Database::DEFAULT, channels.key_prefix(&prefix)),
+            let prefix = match kind {
+                NotificationKind::KeyEvents => prefix,
+                _ => channels.key_prefix(&prefix),
             };
-            let sets = match is_whole_name || is_in_database {
+            let sets = match is_whole_name {
                 true => vec![partitioner.key_set(&prefix)],
-                false => (0..partitioner.count).map(KeySet).collect(),
+                false => partitioner.key_sets_of(&prefix).collect(),
             };
             TopicSource { scope: FeedScope { kind, prefix }, sets, is_optional }
         };
         if self.kind == SubscriptionKind::ShardChannel {
             return vec![source(NotificationKind::ShardMessage, literal, true, false)];
         }
-        let keys = match (after_database(&literal, KEYSPACE), after_database(&literal, KEYEVENT)) {
+        let keyspace = channels.keyspace();
+        let after = |start| {
+            after_database(&literal, start).map(|(number, rest)| (keyspace.database(number), rest))
+        };
+        let keys = match (after(KEYSPACE), after(KEYEVENT)) {
             (Some((database, name)), _) if is_pattern => Some((database.key_prefix(&name), false)),
             (Some((database, name)), _) => Some((database.key(&name), true)),
-            (_, Some((database, _))) => Some((database.prefix().into(), false)),
-            _ => (is_pattern && may_precede_database(&literal)).then(|| (Key::new(), false)),
+            (_, Some((database, _))) => Some((database.key_prefix(&Key::new()), false)),
+            _ => (is_pattern && may_precede_database(&literal))
+                .then(|| (Key::copy_from_slice(keyspace.prefix()), false)),
         };
         let messages = source(NotificationKind::Message, literal, !is_pattern, keys.is_some());
         let events =
@@ -91,10 +96,10 @@ impl Topic {
 }
 
 /// Splits a channel such as `__keyspace@1__:REST`.
-fn after_database(channel: &Bytes, start: &str) -> Option<(Database, Bytes)> {
+fn after_database(channel: &Bytes, start: &str) -> Option<(DatabaseNumber, Bytes)> {
     let rest = channel.strip_prefix(start.as_bytes())?;
     let (number, rest) = rest.split_at(rest.iter().position(|it| *it == b'_')?);
-    Some((Database::new(integer(number)?)?, channel.slice_ref(rest.strip_prefix(b"__:")?)))
+    Some((DatabaseNumber::new(integer(number)?)?, channel.slice_ref(rest.strip_prefix(b"__:")?)))
 }
 
 /// Whether a pattern's literal prefix is that of a notification's channel, and ends before the key.
@@ -133,6 +138,21 @@ mod tests {
             let keys = sources.iter().find(|it| it.scope.has_key_events());
             let keys = keys.map(|it| (it.scope.prefix.clone(), it.sets.len()));
             assert_eq!(keys, expected.map(|(prefix, sets)| (Key::from(prefix), sets)), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_sources_of_a_namespace_are_in_its_keyspace_and_its_key_sets() {
+        use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+        for (set, sets) in [(Some(KeySet(5)), 5..6), (None, 0..8)] {
+            let keyspace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), set));
+            for name in ["*", "news.*", "__keyspace@0__:a*", "__keyevent@1__:*"] {
+                let topic = Topic { kind: SubscriptionKind::Pattern, name: name.into() };
+                for source in topic.sources(Partitioner::from(8), keyspace.databases()[0]) {
+                    assert_eq!(Keyspace::of(&source.scope.prefix), keyspace, "{name}");
+                    assert_eq!(source.sets, Vec::from_iter(sets.clone().map(KeySet)), "{name}");
+                }
+            }
         }
     }
 }

@@ -41,8 +41,8 @@ impl ScriptState {
     pub fn call(&mut self, args: &[Bytes]) -> Result<RespReply, Abort> {
         let database = self.scope.database;
         match self.parse(args) {
-            Ok(ParsedCommand::Local(LocalCommand::Select(database), _)) => {
-                self.scope.database = database;
+            Ok(ParsedCommand::Local(LocalCommand::Select(number), _)) => {
+                self.scope.database = database.select(number);
                 Ok(RespReply::OK)
             }
             Ok(ParsedCommand::Local(LocalCommand::Info, _)) => {

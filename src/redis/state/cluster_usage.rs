@@ -13,6 +13,7 @@ use futures_util::future::join_all;
 use tandem_client::{Error, ErrorKind};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Overview};
 use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
@@ -126,7 +127,8 @@ async fn measure(server: &RespServer) {
     let cache = &server.usage;
     cache.measuring_since.set(Some(clock::now()));
     let writes = count_writes(server).await;
-    let counts = join_all(Database::ALL.map(|it| count_keys(&server.cluster, it)));
+    let databases = server.cluster.user().keyspace().databases();
+    let counts = join_all(databases.map(|it| count_keys(&server.cluster, it)));
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
     let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
     let mut is_exact = true;
@@ -160,7 +162,8 @@ async fn measure(server: &RespServer) {
 async fn refresh_totals(server: &RespServer) {
     let cache = &server.usage;
     // They would reveal the data of other users.
-    if server.cluster.user().restriction().is_some() {
+    let user = server.cluster.user();
+    if user.restriction().is_some() || user.keyspace() != Keyspace::Shared {
         return cache.usage.update(|it| ClusterUsage { totals: ClusterTotals::default(), ..it });
     }
     if is_future(cache.totals_valid_until.get()) {

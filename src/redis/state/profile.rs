@@ -115,7 +115,7 @@ impl Profiler {
         if self.profiling != Profiling::CommandsAndKeys {
             return Ok(());
         }
-        for database in Database::ALL {
+        for database in cluster.user().keyspace().databases() {
             let range = DatabaseRange::new(&cluster.session, database, b"").await?;
             let position = &mut self.positions[usize::from(database.index())];
             let range = range.restricted(restriction.as_deref());

@@ -3,7 +3,7 @@
 //! Inputs can arrive after the role that they were meant for has ended. Such inputs are ignored,
 //! except that clients are redirected and a stale primary is fenced.
 
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::message::{
     LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Reply, Request,
     ResyncBase,

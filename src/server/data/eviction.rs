@@ -28,7 +28,7 @@ pub fn counted_prefixes(caches: &CacheRules) -> impl Iterator<Item = Key> {
 /// The prefixes of the keys that start with a cache's prefix, but are not in the cache.
 fn excluded(prefix: &Key, rule: &CacheRule) -> impl Iterator<Item = Key> {
     let databases = Database::ALL[1..].iter().filter(|_| prefix.is_empty());
-    databases.map(|database| database.prefix().into()).chain(rule.except.iter().cloned())
+    databases.map(|database| database.key_prefix(&Key::new())).chain(rule.except.iter().cloned())
 }
 
 /// The keys of caches that start with `prefix`: some prefixes, without some longer ones.

@@ -131,7 +131,8 @@ mod tests {
     #[test]
     fn the_keys_of_caches_do_not_count() {
         let rule = CacheRule { bytes_max: None, except: vec!["a:lock".into()] };
-        let [queue, cache] = [1, 2].map(|index| Key::from(Database::ALL[index].prefix()));
+        let [queue, cache] =
+            [1, 2].map(|index| Key::copy_from_slice(Database::ALL[index].prefix()));
         for first in ["", "a"] {
             let caches = [(Key::from(first), rule.clone()), (cache.clone(), CacheRule::default())];
             let caches = CacheRules(caches.into());

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use tandem::client::{Result, ScanOptions, Session, block_on};
 use tandem_local::{CLIENT, ClusterSpec, Role};
-use tandem_protocol::database::{Database, KeyCounts};
+use tandem_protocol::database::Database;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::types::{Key, ServerId};
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, until_healthy, wait};

@@ -3,7 +3,8 @@
 //! Method: the worker receives entries of format 1 as a secondary, and is then promoted.
 
 use tandem_protocol::database::Database;
-use tandem_protocol::message::{LeaseRequest, PeerMessage};
+use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+use tandem_protocol::message::{LeaseRequest, PeerMessage, Refusal};
 use tandem_protocol::system::{
     LEASE_INDEX_PREFIX, RESERVED_PREFIX, RESIDENT_PREFIX, SYSTEM_PREFIX, TTL_INDEX_PREFIX,
 };
@@ -61,7 +62,14 @@ fn renamed(node: &Node) -> Vec<(Key, Value)> {
 
 #[test]
 fn keys_in_every_range_of_the_system_rows_are_renamed_and_keep_their_ttl() {
-    let prefixes = [SYSTEM_PREFIX, RESIDENT_PREFIX, TTL_INDEX_PREFIX, LEASE_INDEX_PREFIX];
+    let namespace = NamespacePrefix::new(NamespaceId([1; 6]), Some(SET));
+    let prefixes = [
+        SYSTEM_PREFIX,
+        RESIDENT_PREFIX,
+        TTL_INDEX_PREFIX,
+        LEASE_INDEX_PREFIX,
+        namespace.as_bytes(),
+    ];
     let keys: Vec<Key> = prefixes.iter().flat_map(|prefix| old_keys(prefix, 25)).collect();
     let mut node = primary_with(&keys);
     let reply = node.call(Command::Put { key: key(0, 0), value: "new".into() });
@@ -119,6 +127,18 @@ fn other_reserved_keys_can_be_read_and_deleted() {
     let reply = node.call(Command::Get { key: key.clone() });
     assert!(matches!(&reply, Reply::Found { value, .. } if *value == key), "{reply:?}");
     assert!(matches!(node.call(Command::Delete { key }), Reply::Written { .. }));
+}
+
+#[test]
+fn the_keys_of_a_namespace_are_refused() {
+    let namespace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), Some(SET)));
+    let mut node = primary_with(&old_keys(b"", 1));
+    for key in [namespace.databases()[1].key(&"a".into()), namespace.functions_key()] {
+        let put = Command::Put { key: key.clone(), value: Value::new() };
+        for command in [put, Command::Get { key: key.clone() }, Command::Delete { key }] {
+            assert_eq!(node.call(command), Reply::Refused(Refusal::ReservedKey));
+        }
+    }
 }
 
 #[test]

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::types::{Key, KeySet};
 use tandem_replication::effect::{ReadToken, WorkerInput};
 
@@ -71,7 +71,7 @@ struct CounterState {
     answers: Vec<CountAnswer>,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct SetCounts {
     /// The keys of the layers below the memtable, if they are known.
     older: Option<KeyCounts>,
@@ -154,11 +154,11 @@ impl KeyCounter {
         let tally = &mut layers.tallies[usize::from(set.0)];
         if layers.recent.set(set).cleared {
             return Some(
-                CountAnswer { set, token, counts: sum([tally.live, tally.oversized]) }.into(),
+                CountAnswer { set, token, counts: sum([&tally.live, &tally.oversized]) }.into(),
             );
         }
         let unchecked = std::mem::take(&mut tally.unchecked);
-        let tally = Box::new(MemtableTally { unchecked, ..*tally });
+        let tally = Box::new(MemtableTally { unchecked, ..tally.clone() });
         self.push(CountJob::Count { set, token, tally, frozen: layers.frozen.clone() });
         self.has_new_counts = true;
         None
@@ -223,8 +223,8 @@ impl CountTask {
     pub(super) fn sealed_counts(&self) -> Result<StoredCounts, BaseStoreError> {
         let state = self.run()?;
         let sets = (0..).map(KeySet).zip(&state.sets);
-        let sets =
-            sets.map(|(set, it)| (set, it.older.filter(|_| !state.scans.contains_key(&set))));
+        let sets = sets
+            .map(|(set, it)| (set, it.older.clone().filter(|_| !state.scans.contains_key(&set))));
         Ok(sets.filter(|it| it.1 != Some(KeyCounts::default())).collect())
     }
 
@@ -247,14 +247,14 @@ impl CountTask {
 impl CounterState {
     fn advance_scan(&mut self, set: KeySet, step: ScanStep) {
         let mut scan = self.scans.remove(&set).expect("the key set is being scanned");
-        scan.found += step.counts;
+        scan.found += &step.counts;
         if let Some(from) = step.next {
             self.scans.insert(set, KeyScan { from, ..scan });
             return;
         }
         let older = &mut self.sets[usize::from(set.0)].older;
-        *older = older.map(|it| sum([it, scan.found]));
-        scan.waiting.iter_mut().for_each(|it| it.counts += scan.found);
+        older.iter_mut().for_each(|it| *it += &scan.found);
+        scan.waiting.iter_mut().for_each(|it| it.counts += &scan.found);
         self.answers.append(&mut scan.waiting);
     }
 }
@@ -266,14 +266,14 @@ impl SharedCounter {
                 let frozen = frozen.as_deref().map(|it| it.set(set));
                 let layers = OlderLayers { base: &*self.base, set, frozen };
                 let known = &mut state.sets[usize::from(set.0)];
-                let shadowed = sum([known.shadowed, layers.shadowed(&tally.unchecked.sorted())?]);
+                known.shadowed += &layers.shadowed(&tally.unchecked.sorted())?;
                 if known.older.is_none() {
                     let (from, found) = (Bound::Unbounded, KeyCounts::default());
                     state.scans.insert(set, KeyScan { from, found, waiting: Vec::new() });
                 }
-                let older = known.older.unwrap_or_default();
-                *known = SetCounts { older: Some(older), shadowed, is_counted: true };
-                let counts = sum([older, shadowed, tally.live, tally.oversized]);
+                known.is_counted = true;
+                let older = known.older.get_or_insert_default();
+                let counts = sum([older, &known.shadowed, &tally.live, &tally.oversized]);
                 let scan = state.scans.get_mut(&set);
                 let answers = scan.map_or(&mut state.answers, |it| &mut it.waiting);
                 answers.push(CountAnswer { set, token, counts });
@@ -294,8 +294,8 @@ impl SharedCounter {
                     if let Some(scan) = scan {
                         steps.push((set, layers.compensate(&scan.from, changes)?));
                     }
-                    let older = match known.older {
-                        _ if changes.cleared => Some(tally.live),
+                    let older = match &known.older {
+                        _ if changes.cleared => Some(tally.live.clone()),
                         None => None,
                         Some(older) => {
                             let shadowed = if scan.is_some() {
@@ -304,7 +304,7 @@ impl SharedCounter {
                                 let limit = if known.is_counted { u64::MAX } else { limit };
                                 self.shadowed_within(&layers, &tally.unchecked, limit)?
                             };
-                            shadowed.map(|it| sum([older, known.shadowed, it, tally.live]))
+                            shadowed.map(|it| sum([older, &known.shadowed, &it, &tally.live]))
                         }
                     };
                     sealed.push(SetCounts { older, ..SetCounts::default() });
@@ -337,14 +337,14 @@ impl SharedCounter {
             match layers.shadowed(keys) {
                 // A full disk has closed the store, and only the checkpoint reopens it.
                 Err(BaseStoreError::Full(_)) => return Ok(None),
-                found => shadowed += found?,
+                found => shadowed += &found?,
             }
         }
         Ok(Some(shadowed))
     }
 }
 
-fn sum<const N: usize>(terms: [KeyCounts; N]) -> KeyCounts {
+fn sum<const N: usize>(terms: [&KeyCounts; N]) -> KeyCounts {
     let mut total = KeyCounts::default();
     terms.into_iter().for_each(|term| total += term);
     total

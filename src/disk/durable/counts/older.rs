@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::types::{Key, KeySet};
 
 use crate::durable::base::{BaseStore, BaseStoreError, ScanLimit};
@@ -75,7 +75,7 @@ impl OlderLayers<'_> {
         if changes.cleared {
             while let Some(from) = next {
                 let step = self.count_page(&from)?;
-                counts += step.counts;
+                counts += &step.counts;
                 next = step.next;
             }
             return Ok(ScanStep { counts, next: None });

@@ -1,6 +1,6 @@
 //! The worker's part of the key counts: what it knows about a memtable without reading the disk.
 
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::system::is_system;
 
 use crate::durable::store::rows::KEY_MAX;
@@ -33,7 +33,8 @@ impl MemtableTally {
 
     /// Returns the tally of a memtable that is being frozen, and starts that of the next one.
     pub fn take(&mut self) -> MemtableTally {
-        std::mem::replace(self, MemtableTally { oversized: self.oversized, ..Default::default() })
+        let oversized = self.oversized.clone();
+        std::mem::replace(self, MemtableTally { oversized, ..Default::default() })
     }
 }
 

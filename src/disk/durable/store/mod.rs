@@ -25,6 +25,7 @@
 pub(super) mod change_files;
 pub(super) mod compaction;
 mod copies;
+pub(super) mod counts_row;
 mod damage;
 mod error;
 mod incremental_sync;

@@ -19,7 +19,7 @@ use crate::durable::overlay::Overlay;
 use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
 use crate::durable::store::manifest::Manifest;
-use crate::durable::store::{copies, manifest, recovery};
+use crate::durable::store::{copies, counts_row, manifest, recovery};
 
 /// The version of the row encoding. Other versions are rejected.
 const FORMAT: u8 = 1;
@@ -192,7 +192,10 @@ impl FjallDatabase {
             };
             sets.push((set, state.to_vec()));
         }
-        let counts = self.optional_row(&COUNTS_KEY, log_from)?;
+        let counts = match self.optional_row(&COUNTS_KEY, log_from)? {
+            Some((shared, namespaces)) => Some(counts_row::join(shared, Some(namespaces))),
+            None => self.optional_row(&COUNTS_KEY, log_from)?.map(|it| counts_row::join(it, None)),
+        };
         let partial_copies = self.optional_row(&PARTIAL_COPIES_KEY, log_from)?.unwrap_or_default();
         Ok(CheckpointMeta { log_from, identity, sets, counts, partial_copies })
     }
@@ -232,8 +235,11 @@ impl FjallDatabase {
             ingest(&before, &mut write, set, changes)?;
         }
         let log_from = meta.log_from;
-        if let Some(content) = &meta.counts {
-            let encoded = postcard::to_stdvec(&OptionalRow { log_from, content });
+        if let Some((shared, namespaces)) = meta.counts.as_ref().map(counts_row::split) {
+            let encoded = match namespaces {
+                Some(it) => postcard::to_stdvec(&OptionalRow { log_from, content: (shared, it) }),
+                None => postcard::to_stdvec(&OptionalRow { log_from, content: shared }),
+            };
             rows.write(COUNTS_KEY, encoded.expect("counts always encode")).map_err(from_fjall)?;
         }
         if !meta.partial_copies.is_empty() {

@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::database::{Database, KeyCounts};
+use tandem_protocol::database::Database;
+use tandem_protocol::key_counts::KeyCounts;
+use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
 use tandem_protocol::types::{EntryChange, Key, KeySet, Revision, Value};
 use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect, StoreRead, WorkerInput};
 use tempfile::tempdir;
@@ -104,6 +106,26 @@ fn count(engine: &mut DurableEngine) -> KeyCounts {
     match inline.or_else(|| finish(engine).pop()) {
         Some(WorkerInput::CountDone { counts, .. }) => *counts,
         other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_counts_of_namespaces_survive_a_restart() {
+    let directory = tempdir().expect("a temporary directory");
+    let prefix = NamespacePrefix::new(NamespaceId([1; 6]), Some(SET));
+    let in_namespace = Keyspace::Namespace(prefix).databases().map(|it| it.key(&Key::from("a")));
+    let mut keys = vec![Key::from("a"), in_namespace[0].clone(), in_namespace[15].clone()];
+    let mut found = open_on_disk(directory.path());
+    keys.iter().for_each(|key| write(&mut found.engine, key.clone(), true));
+    while let Some(last) = keys.last().cloned() {
+        let expected = KeyCounts::from_iter(&keys);
+        checkpoint(&mut found);
+        drop(found);
+        found = open_on_disk(directory.path());
+        assert_eq!(checkpoint(&mut found), Some(vec![(SET, Some(expected.clone()))]));
+        assert_eq!(count(&mut found.engine), expected);
+        write(&mut found.engine, last, false);
+        keys.pop();
     }
 }
 

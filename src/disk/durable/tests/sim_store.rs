@@ -12,11 +12,10 @@ use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision, Value
 use tandem_replication::partial_copy::PartialCopy;
 use tandem_store::RangeReadPage;
 
-use super::super::base::{
-    BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction, ScanLimit, StoredCounts,
-};
+use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction, ScanLimit};
 use super::super::files::LogDirectory;
 use super::super::overlay::Overlay;
+use crate::durable::store::counts_row::{self, NamespacePart, SharedPart};
 use crate::durable::tests::sim_disk::SimDisk;
 
 const NAME: &str = "store";
@@ -28,7 +27,7 @@ type Encoded = (
     u64,
     Option<Incarnation>,
     Vec<(KeySet, Vec<u8>)>,
-    Option<StoredCounts>,
+    Option<(SharedPart, Option<NamespacePart>)>,
     BTreeMap<KeySet, PartialCopy>,
 );
 
@@ -51,6 +50,7 @@ impl SimStore {
             }
             let decoded: Encoded = postcard::from_bytes(encoded).map_err(|_| wrong())?;
             let (records, log_from, identity, sets, counts, partial_copies) = decoded;
+            let counts = counts.map(|(shared, namespaces)| counts_row::join(shared, namespaces));
             state = (records, CheckpointMeta { log_from, identity, sets, counts, partial_copies });
             // Like the real store, rewrite the file, which may exist only in the page cache.
             let renew = || {
@@ -127,7 +127,7 @@ impl BaseStore for SimStore {
             meta.log_from,
             meta.identity,
             &meta.sets,
-            &meta.counts,
+            meta.counts.as_ref().map(counts_row::split),
             &meta.partial_copies,
         );
         let encoded = postcard::to_stdvec(&encoded).expect("encoding into memory cannot fail");

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use tandem_client::{Error, Session};
 use tandem_protocol::database::{Database, is_functions_key};
+use tandem_protocol::keyspace::{Keyspace, NAMESPACES_END};
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{Key, KeySet};
@@ -69,11 +70,9 @@ impl DatabaseRange {
     ) -> Result<DatabaseRange, Error> {
         let partitioner = session.engine().spread().await?;
         let prefix = [database.prefix(), name_prefix].concat();
-        let sets = if database == Database::DEFAULT {
-            0..partitioner.count.into()
-        } else {
-            let set = usize::from(partitioner.key_set(&prefix).0);
-            set..set + 1
+        let sets = match partitioner.sole_key_set(database.prefix()) {
+            Some(KeySet(set)) => usize::from(set)..usize::from(set) + 1,
+            None => 0..partitioner.count.into(),
         };
         Ok(DatabaseRange { database, prefixes: vec![prefix.into()], sets })
     }
@@ -203,6 +202,7 @@ impl DatabaseRange {
     fn resume_after(&self, last: &Key) -> Key {
         match Database::split(last).0 {
             database if database == self.database => last.clone(),
+            other if other.keyspace() != Keyspace::Shared => NAMESPACES_END.into(),
             // The prefix ends with a slash, so this reserved key is above the whole database.
             other => [other.prefix().strip_suffix(b"/").unwrap_or_default(), b"0"].concat().into(),
         }

@@ -51,7 +51,7 @@ pub fn run<'a>(
                 random(runner, database).await?.map_or(RespReply::Null, RespReply::Bulk)
             }
             KeyspaceCommand::DeleteDatabase => delete(runner, &[database]).await?,
-            KeyspaceCommand::DeleteAll => delete(runner, &Database::ALL).await?,
+            KeyspaceCommand::DeleteAll => delete(runner, &database.keyspace().databases()).await?,
         };
         Ok(runner.cluster.limit_reply(reply))
     })

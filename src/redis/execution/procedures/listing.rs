@@ -84,7 +84,9 @@ pub async fn run(
             .await?
             .map_or(RespReply::Null, RespReply::Bulk),
         KeyspaceCommand::DeleteDatabase => delete(runner, transaction, &[database]).await?,
-        KeyspaceCommand::DeleteAll => delete(runner, transaction, &Database::ALL).await?,
+        KeyspaceCommand::DeleteAll => {
+            delete(runner, transaction, &database.keyspace().databases()).await?
+        }
     })
 }
 

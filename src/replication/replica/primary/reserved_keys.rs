@@ -12,7 +12,7 @@
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::Row;
-use tandem_protocol::system::{RESERVED_PREFIX, is_system};
+use tandem_protocol::system::{RESERVED_PREFIX, SYSTEM_PREFIX};
 use tandem_protocol::types::{EntryChange, Key, KeySet, TransactionChange, Written};
 
 use super::Primary;
@@ -113,7 +113,8 @@ impl Primary {
         }
         let set = state.set;
         let partitioner = ctx.view.spread();
-        let is_misread = |row: &Row| is_system(&row.key) || partitioner.key_set(&row.key) != set;
+        let is_misread =
+            |row: &Row| row.key.starts_with(SYSTEM_PREFIX) || partitioner.key_set(&row.key) != set;
         for Row { key, value, .. } in rows.into_iter().filter(is_misread) {
             let name = scan.new_name(&key, set, partitioner, ctx.limits.key_bytes_max as usize);
             let expiry = state.expiries.of(&key);

@@ -4,7 +4,7 @@
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start. A page omits the
 //! system rows, which are one contiguous range of keys (rule 47).
 
-use tandem_protocol::database::KeyCounts;
+use tandem_protocol::key_counts::KeyCounts;
 use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, ScannedKey, ValueKind};
@@ -405,7 +405,7 @@ impl Primary {
         }
         let mut keys = match queued.request.command {
             Command::Count { database: Some(database), .. } => counts.get(database),
-            _ => counts.total(),
+            _ => counts.shared_total(),
         };
         if planted(Mutant::CountIncludesWindow) {
             keys += state.log.window_ops() as u64;

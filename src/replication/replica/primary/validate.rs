@@ -4,7 +4,7 @@ use tandem_protocol::message::{
     BatchCommand, BatchRole, Command, Condition, KeyUpdate, Refusal, Requirement, ReservationUse,
     SCRIPT_KEYS_MAX, StepAction,
 };
-use tandem_protocol::system::{is_reserved, is_system};
+use tandem_protocol::system::{SYSTEM_PREFIX, is_reserved};
 use tandem_protocol::types::KeySet;
 
 use crate::replica::ReplicaContext;
@@ -17,7 +17,8 @@ pub fn validate(
     command: &Command,
 ) -> Result<(), Refusal> {
     // A reserved key that an early version has stored can still be read and deleted (rule 35).
-    if command.any_key(|key| is_reserved(key) && (is_system(key) || command.stores())) {
+    let is_refused = |key: &[u8]| key.starts_with(SYSTEM_PREFIX) || command.stores();
+    if command.any_key(|key| is_reserved(key) && is_refused(key)) {
         return Err(Refusal::ReservedKey);
     }
     let is_here = |update: &KeyUpdate| ctx.view.spread().key_set(&update.key) == state.set;
