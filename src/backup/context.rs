@@ -4,7 +4,9 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tandem_client::{Client, Session, View};
+use tandem_client::{Client, Session, View, block_on};
+use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::ServerLimits;
 
 use crate::BackupError;
@@ -12,6 +14,8 @@ use crate::BackupError;
 #[derive(Clone)]
 pub struct BackupContext {
     pub client: Client,
+    /// The target of an import or a restore, and the source of an export. A backup has all.
+    pub keyspace: Keyspace,
     pub limits: ServerLimits,
     /// The timeout of each request.
     pub timeout: Duration,
@@ -21,6 +25,23 @@ pub struct BackupContext {
 impl BackupContext {
     pub fn session(&self) -> Session {
         self.client.session().with_timeout(self.timeout)
+    }
+
+    /// The number of keys in one database, or in all databases of the keyspace.
+    pub fn count_keys(&self, database: Option<Database>) -> Result<u64, BackupError> {
+        let session = self.session();
+        let count = |database| block_on(session.engine().count_keys_in(database));
+        Ok(match database {
+            None if self.keyspace != Keyspace::Shared => {
+                self.keyspace.databases().into_iter().map(Some).map(count).sum::<Result<_, _>>()?
+            }
+            database => count(database)?,
+        })
+    }
+
+    #[must_use]
+    pub fn describe_keyspace(&self) -> &'static str {
+        if self.keyspace == Keyspace::Shared { "the cluster" } else { "the namespace" }
     }
 
     pub(crate) async fn view(&self) -> Result<View, BackupError> {

@@ -21,6 +21,7 @@ mod file;
 mod holds;
 pub mod import;
 mod manifest;
+pub mod namespaces;
 mod omissions;
 mod page_check;
 mod partial_index;

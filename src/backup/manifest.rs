@@ -72,6 +72,9 @@ pub struct BackupManifest {
     /// The checksum covers this field, so a version without it rejects an incomplete backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<Omission>,
+    /// For the same reason, a version without namespaces rejects a backup that has any.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub namespaces: Vec<crate::namespaces::SavedNamespace>,
 }
 
 /// A manifest with its checksum.
@@ -86,7 +89,15 @@ impl BackupManifest {
         sets.sort_by_key(|it| it.set);
         let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        BackupManifest { format: FORMAT_2, version, cluster, key_sets, sets, omitted: Vec::new() }
+        BackupManifest {
+            format: FORMAT_2,
+            version,
+            cluster,
+            key_sets,
+            sets,
+            omitted: Vec::new(),
+            namespaces: Vec::new(),
+        }
     }
 
     pub fn format(&self) -> FormatVersion {

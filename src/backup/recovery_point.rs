@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use tandem_client::WatchPosition;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{KeySet, Revision};
 
@@ -12,6 +13,7 @@ use super::archive::survey::{self, SegmentScan};
 use super::file::BackupFileReader;
 use super::format_time;
 use super::manifest::{BackupManifest, ManifestKeySet};
+use super::namespaces::{KeyspaceMap, SavedNamespace};
 use super::replay::{BlockStream, ReplayPlan, RestoreTime};
 use super::row::LiveLeases;
 use super::system::SystemRows;
@@ -27,6 +29,9 @@ pub struct RecoveryPoint {
     /// The highest loss epoch in the backup, or in any segment of the archive.
     pub loss_epoch_max: u32,
     pub leases: LiveLeases,
+    pub namespaces: Vec<SavedNamespace>,
+    /// Applies to `source`. At first, it selects the shared keyspace.
+    pub keyspaces: KeyspaceMap,
     replay: Option<ReplayPlan>,
     /// Keeps a running archiver from deleting the segment.
     _pin: Option<std::fs::File>,
@@ -87,6 +92,8 @@ impl RecoveryPoint {
             .map_err(BackupError::damaged)?;
         let mut point = RecoveryPoint::of(backup, manifest, leases);
         (point.replay, point._pin) = (Some(replay), pin);
+        let archive = survey.segment.path.parent().unwrap_or(directory);
+        point.namespaces = super::archive::namespaces::at(archive, &point.namespaces, at)?;
         let position: WatchPosition = checkpoint.position.parse().unwrap_or_default();
         for (newest, logged) in point.newest.iter_mut().zip(position.key_sets().values()) {
             *newest = logged.revision().max(*newest);
@@ -103,6 +110,8 @@ impl RecoveryPoint {
         let loss_epoch_max = manifest.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
         RecoveryPoint {
             directory,
+            namespaces: manifest.namespaces.clone(),
+            keyspaces: KeyspaceMap::only(Keyspace::Shared, Keyspace::Shared),
             manifest,
             newest,
             loss_epoch_max,
@@ -125,7 +134,8 @@ impl RecoveryPoint {
     /// The content of a key set.
     pub fn source(&self, file: &ManifestKeySet) -> Result<BlockStream<'_>, BackupError> {
         let base = BackupFileReader::open(file.path(&self.directory), KeySet(file.set))?;
-        BlockStream::new(base, file, self.replay.as_ref(), &self.leases)
+        Ok(BlockStream::new(base, file, self.replay.as_ref(), &self.leases)?
+            .in_keyspaces(&self.keyspaces))
     }
 }
 

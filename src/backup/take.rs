@@ -3,13 +3,13 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tandem_client::{Error, Session, block_on};
+use tandem_client::{Error, ErrorKind, Session, block_on};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
 use super::capture::CapturedFiles;
 use super::manifest::{self, BackupManifest};
-use super::{capture, now_ms, report_to_metaserver};
+use super::{capture, namespaces, now_ms, report_to_metaserver};
 use crate::{BackupContext, BackupError, Progress, Stage};
 
 #[derive(Clone, Copy, Default)]
@@ -58,6 +58,8 @@ pub fn take_backup(
     let CapturedFiles { files, omitted } = capture::write_files(&job)?;
     let mut manifest = BackupManifest::new(cluster.to_string(), files);
     manifest.omitted = omitted;
+    // The list is read last, so that it has the namespace of every key.
+    manifest.namespaces = namespaces::saved(namespaces::list(&context.client, context.timeout)?);
     manifest.store(directory).map_err(|error| BackupError::unwritable(directory, &error))?;
     Ok(manifest)
 }
@@ -105,7 +107,11 @@ pub fn read_failure(set: KeySet, error: Error) -> BackupError {
     const BEHIND: &str = "the key set changes faster than this machine can read it; retry under \
                           less load, or from a machine closer to the servers";
     let is_behind = matches!(error, Error::Rejected { .. });
+    let hint = match error.kind() {
+        ErrorKind::PermissionDenied => "; with namespaces, only an administrator takes snapshots",
+        _ => "",
+    };
     BackupError::from(error).reworded(|cause| {
-        format!("cannot back up key set {set}: {}", if is_behind { BEHIND } else { cause })
+        format!("cannot back up key set {set}: {}{hint}", if is_behind { BEHIND } else { cause })
     })
 }

@@ -124,6 +124,8 @@ pub trait LocalTask: Debug {
 pub struct TaskProfile {
     /// The default identity is the most preferred of these roles that has a certificate here.
     pub role: RequiredRole,
+    /// An administrator is chosen before `role`, if its certificate is here.
+    pub prefers_admin: bool,
     pub workload: TaskWorkload,
     /// Replaces the usual default of `--timeout`.
     pub default_timeout: Option<Duration>,
@@ -137,6 +139,7 @@ pub struct TaskProfile {
 impl TaskProfile {
     pub const CLIENT: TaskProfile = TaskProfile {
         role: RequiredRole::Client,
+        prefers_admin: false,
         workload: TaskWorkload::Brief,
         default_timeout: None,
         warns_if_unreachable: true,
@@ -174,6 +177,7 @@ pub struct CommandEntry {
     /// None in a list that is short enough for `--help` to print without headings.
     pub heading: Option<&'static str>,
     pub subcommands: &'static [CommandEntry],
+    takes_namespace: bool,
     augment: fn(clap::Command) -> clap::Command,
     /// None for a group of subcommands.
     validate: Option<ValidateFn>,
@@ -198,12 +202,25 @@ impl CommandEntry {
         subcommands: &'static [CommandEntry],
     ) -> CommandEntry {
         let (syntax, augment) = (CommandSyntax::DEFAULT, A::augment_args);
-        CommandEntry { name, syntax, heading: None, subcommands, augment, validate: None }
+        CommandEntry {
+            name,
+            syntax,
+            heading: None,
+            subcommands,
+            takes_namespace: false,
+            augment,
+            validate: None,
+        }
     }
 
     /// Lists the command under `heading` in the help.
     pub const fn under(self, heading: &'static str) -> CommandEntry {
         CommandEntry { heading: Some(heading), ..self }
+    }
+
+    /// Lets the command run with `--namespace`.
+    pub const fn in_namespaces(self) -> CommandEntry {
+        CommandEntry { takes_namespace: true, ..self }
     }
 
     /// The clap definition of the command and its subcommands.
@@ -222,6 +239,9 @@ impl CommandEntry {
         globals: &GlobalOptions,
     ) -> Result<ValidatedTask, clap::Error> {
         if let Some(validate) = self.validate {
+            if globals.namespace.is_some() && !self.takes_namespace {
+                return Err(usage_error(format!("`{}` does not take --namespace", self.name)));
+            }
             return validate(matches, globals);
         }
         let (entry, matches) =

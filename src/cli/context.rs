@@ -7,7 +7,9 @@ use serde_json::Value;
 use tandem_backup::BackupContext;
 use tandem_client::{Client, ClientCredentials, Session};
 use tandem_config::ResolvedClientConfig;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
 use crate::failure::CommandError;
@@ -19,6 +21,8 @@ pub struct CommandContext {
     pub config: ResolvedClientConfig,
     /// The identity that runs the command. It includes the name of the cluster.
     pub credentials: ClientCredentials,
+    /// Selected by `--namespace`.
+    pub keyspace: Keyspace,
     pub limits: ServerLimits,
     pub timeout: Duration,
     pub format: OutputFormat,
@@ -30,9 +34,20 @@ impl CommandContext {
         self.client.session().with_timeout(self.timeout)
     }
 
+    /// The stored form of a key on the command line.
+    pub fn key(&self, key: &Key) -> Key {
+        self.keyspace.qualify(key)
+    }
+
     pub fn for_backup(&self) -> BackupContext {
-        let CommandContext { limits, timeout, .. } = *self;
-        BackupContext { client: self.client.clone(), limits, timeout, frontend: &Terminal }
+        let CommandContext { keyspace, limits, timeout, .. } = *self;
+        BackupContext {
+            client: self.client.clone(),
+            keyspace,
+            limits,
+            timeout,
+            frontend: &Terminal,
+        }
     }
 
     /// Prints a result as JSON or as a line of text, depending on `--output`.

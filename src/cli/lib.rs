@@ -11,7 +11,7 @@
 //! | `parser` | Global options, argument normalization, value parsers and the help layout |
 //! | `runner`, `context` | Connects to the cluster, runs a task and reports its failure |
 //! | `repl`, `daemon`, `sidecar`, `script_executor` | The modes that run without a command |
-//! | `lock`, `status` | Libraries that the commands use |
+//! | `lock`, `namespaces`, `status` | Libraries that the commands use |
 //! | `terminal` | Warnings and progress bars for `tandem-backup` |
 //!
 //! Results go to standard output and errors to standard error. The exit code (see `Exit`) reports
@@ -25,6 +25,7 @@ mod failure;
 mod input;
 mod lock;
 mod metaserver;
+mod namespaces;
 mod output;
 mod parser;
 mod reachability;

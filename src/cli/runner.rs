@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tandem_client::{Client, ClientBuilder, ClientCredentials, ConnectError, block_on};
-use tandem_config::ResolvedClientConfig;
+use tandem_config::{RequiredRole, ResolvedClientConfig};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::ServerLimits;
 use tandem_server::process::{inherited, memory, open_files};
 use tandem_server::{Exit, print_stderr, start_logs_if_requested};
@@ -72,7 +73,11 @@ pub fn run_client(
         let timeout =
             timeout.unwrap_or(DEFAULT_TIMEOUT + Duration::from(limits.large_write_allowance()));
         let (client, config, format) = (client.clone(), config.clone(), globals.format);
-        task.run(&CommandContext { client, config, credentials, limits, timeout, format })
+        let keyspace = match globals.namespace.as_deref() {
+            None => Keyspace::Shared,
+            Some(name) => crate::namespaces::keyspace(&client, &credentials, name, timeout)?,
+        };
+        task.run(&CommandContext { client, config, credentials, keyspace, limits, timeout, format })
     });
     drop(warning);
     let exit = result.unwrap_or_else(|failure| report_failure(&client, failure));
@@ -116,12 +121,18 @@ fn prepare_process(workload: TaskWorkload) {
     }
 }
 
+pub fn role_for(profile: &TaskProfile, globals: &GlobalOptions) -> RequiredRole {
+    if globals.namespace.is_some() { RequiredRole::Admin } else { profile.role }
+}
+
 pub fn connect(
     config: &ResolvedClientConfig,
     globals: &GlobalOptions,
     profile: &TaskProfile,
 ) -> Result<AuthenticatedClient, ConnectError> {
-    let credentials = ClientCredentials::select(config, profile.role)?;
+    let select = |role| ClientCredentials::select(config, role);
+    let admin = profile.prefers_admin.then(|| select(RequiredRole::Admin).ok()).flatten();
+    let credentials = admin.map_or_else(|| select(role_for(profile, globals)), Ok)?;
     let mut builder = ClientBuilder::resolved(config, &credentials);
     if let Some(timeout) = globals.timeout {
         builder = builder.timeout(timeout);

@@ -91,6 +91,8 @@ pub use compat::{
     Answer, Ended, MetaAnswer, MetaRefusal, MetaRequest, NotDone, Operation, Pipeline, ReadLevel,
     Refusal, Request, Unknown,
 };
+#[doc(hidden)]
+pub use connect::logins::NamespaceLogins;
 pub use connect::transport::{Endpoint, Event, Events, Transport};
 pub use runtime::cluster_requests::AskError;
 

@@ -16,11 +16,13 @@ pub enum StorageFeature {
     DamagedRanges,
     /// The marker of a log that has lost writes (rule 75).
     LostWrites,
+    /// The keys of namespaces, and their list in the cluster settings (rules 83 and 84).
+    Namespaces,
 }
 
 impl StorageFeature {
-    pub const ALL: [StorageFeature; 2] =
-        [StorageFeature::DamagedRanges, StorageFeature::LostWrites];
+    pub const ALL: [StorageFeature; 3] =
+        [StorageFeature::DamagedRanges, StorageFeature::LostWrites, StorageFeature::Namespaces];
 
     /// The name, which never changes.
     #[must_use]
@@ -28,6 +30,7 @@ impl StorageFeature {
         match self {
             StorageFeature::DamagedRanges => "damaged-ranges",
             StorageFeature::LostWrites => "lost-writes",
+            StorageFeature::Namespaces => "namespaces",
         }
     }
 
@@ -41,9 +44,11 @@ impl StorageFeature {
     #[must_use]
     pub fn is_used_in(self, worker: &Path) -> bool {
         let marker = match self {
-            StorageFeature::DamagedRanges => "store/lost-rows",
-            StorageFeature::LostWrites => "log/lost-writes",
+            StorageFeature::DamagedRanges => Some("store/lost-rows"),
+            StorageFeature::LostWrites => Some("log/lost-writes"),
+            StorageFeature::Namespaces => None,
         };
-        SEEN.load(Ordering::Relaxed) & 1 << self as u32 != 0 || worker.join(marker).exists()
+        SEEN.load(Ordering::Relaxed) & 1 << self as u32 != 0
+            || marker.is_some_and(|it| worker.join(it).exists())
     }
 }

@@ -295,6 +295,7 @@ pub enum SettingsChangeSource {
     File,
     Apply,
     Revoke,
+    Namespace,
     /// The first server of a new cluster has registered.
     Creation,
     Finalize,

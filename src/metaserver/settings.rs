@@ -1,8 +1,9 @@
-//! The versioned cluster settings (rules 34, 35 and 50).
+//! The versioned cluster settings (rules 34, 35, 50 and 84).
 //!
 //! ```text
 //!   edit of this metaserver's file --+
 //!   `admin config apply`, `revoke` --+--> next version --> durable --> every server
+//!   `tandem namespace` --------------+
 //!   a higher format version ---------+
 //!   a server with a newer version ---+
 //! ```
@@ -25,12 +26,14 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{SettingsBaseline, SettingsRow};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::{
-    ClusterSettings, ElasticSettings, SettingsDiff, SettingsError, SettingsFile, VersionedSettings,
+    ClusterSettings, ElasticSettings, NamespaceError, SettingsDiff, SettingsError, SettingsFile,
+    VersionedSettings,
 };
 use tandem_protocol::types::{LinkId, Member, ServerId};
 
 use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::{MetaEffect, MetaEvent, SettingsChangeSource};
+use crate::placement::Placement;
 use crate::state::Ledger;
 
 /// How many earlier settings are remembered by their hash.
@@ -129,6 +132,7 @@ impl SettingsSync {
         &mut self,
         cx: &mut MetaContext,
         request: SettingsRequest,
+        placement: &Placement,
     ) -> ClusterAnswer {
         self.apply_file_edit(cx);
         let Some(current) = cx.ledger.current_settings().filter(|_| self.is_confirmed).cloned()
@@ -149,6 +153,23 @@ impl SettingsSync {
                 let unix_seconds = cx.options.unix_ms(cx.now) / 1_000;
                 let next = with_revoked(&current, id, details, unix_seconds.cast_signed());
                 next.map(|next| (next, SettingsChangeSource::Revoke))
+            }
+            SettingsRequest::Namespace(_) if current.format < FormatVersion::V3 => {
+                return ClusterAnswer::Refused(ClusterRefusal::FormatNotFinalized);
+            }
+            SettingsRequest::Namespace(change) => {
+                let mut next = current.clone();
+                // The driver has checked the versions of the connected servers.
+                let unknown = self.unsubscribed(cx.ledger).next();
+                let applied = match unknown.filter(|_| current.namespaces.is_unused()) {
+                    Some(member) => Err(NamespaceError::ServerUnreachable(member.server)),
+                    None => next
+                        .namespaces
+                        .apply(change, |all| placement.place_namespace(cx.ledger, all)),
+                };
+                applied
+                    .map(|()| (next, SettingsChangeSource::Namespace))
+                    .map_err(SettingsError::Namespace)
             }
         };
         match change.and_then(|(next, cause)| next.validate().map(|()| (next, cause))) {
@@ -379,6 +400,7 @@ impl SettingsSync {
                 added.push(format!("revoked certificate {id} ({})", holder.escape_debug()));
             }
         }
+        added.extend(before.namespaces.describe_changes(&current.namespaces));
         if before.format != current.format {
             added.push(format!("format = {}", current.format));
         }

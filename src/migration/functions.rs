@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
 use tandem_backup::remote::info::InfoReport;
 use tandem_client::{Session, block_on};
-use tandem_protocol::database::SHARED_FUNCTIONS_KEY;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::text;
 use tandem_rdb::functions;
 
@@ -33,9 +33,9 @@ impl FunctionLibraries {
         Ok(Ok(libraries))
     }
 
-    pub fn of_cluster(session: &Session) -> io::Result<FunctionLibraries> {
+    pub fn of_cluster(session: &Session, keyspace: Keyspace) -> io::Result<FunctionLibraries> {
         let unavailable = |error| io::Error::new(io::ErrorKind::TimedOut, error);
-        let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
+        let key = keyspace.functions_key();
         let stored = block_on(session.get(key)).map_err(unavailable)?.item;
         let codes = functions::decode(&stored.map(|item| item.value).unwrap_or_default());
         let codes = codes.ok_or_else(|| io::Error::other("the cluster's functions are invalid"))?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tandem_backup::text::counted;
 use tandem_client::{Session, block_on};
 use tandem_os::clock;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_redis::follow::{FollowCheckpoint, FollowPhase, ShardPosition};
 
 use crate::elapsed;
@@ -25,6 +26,7 @@ pub enum StaleKeys {
 /// `awaited` stale keys, or that has ended.
 pub fn catch_up(
     session: &Session,
+    keyspace: Keyspace,
     shards: &mut [ShardClient],
     awaited: StaleKeys,
     timeout: Duration,
@@ -36,7 +38,7 @@ pub fn catch_up(
     // The first checkpoint that was seen to include the writes.
     let mut reached = None;
     while let Some(left) = timeout.checked_sub(elapsed(started)) {
-        cause = match block_on(FollowCheckpoint::read(&session.with_timeout(left))) {
+        cause = match block_on(FollowCheckpoint::read(&session.with_timeout(left), keyspace)) {
             // The last read has had almost no time.
             Err(_) if left < timeout / 10 => break,
             Err(error) => error,

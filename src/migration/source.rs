@@ -15,6 +15,7 @@ use tandem_backup::remote::slots::HashSlots;
 use tandem_backup::remote::url::RedisUrl;
 use tandem_backup::remote::{RedisServer, cluster};
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_redis::follow::{FollowScope, ShardPosition};
 
 /// The size of the keys whose payloads are in flight, unless one is larger.
@@ -59,9 +60,13 @@ impl Source {
         Source { server: server.clone(), timeout, nodes: Vec::new() }
     }
 
-    pub fn scope(&self) -> FollowScope {
+    pub fn scope(&self, keyspace: Keyspace) -> FollowScope {
         let url = &self.server.url;
-        FollowScope { source: url.to_string(), database: url.database.and_then(Database::new) }
+        FollowScope {
+            source: url.to_string(),
+            database: url.database.and_then(|it| keyspace.numbered(it)),
+            keyspace,
+        }
     }
 
     pub fn open(&self, url: &RedisUrl) -> io::Result<RedisConnection> {
@@ -216,7 +221,7 @@ impl ShardClient {
     /// Selects the database of a stored key, and returns the key's name in it.
     pub fn select(&mut self, key: &Bytes) -> io::Result<Bytes> {
         let (database, name) = Database::split(key);
-        if database != self.selected {
+        if database.number() != self.selected.number() {
             self.connection.call(&format!("SELECT {database}"))?;
             self.selected = database;
         }

@@ -15,6 +15,7 @@ use crate::types::{Key, KeySet};
 pub const EMPTY_NAME_KEY: &[u8] = b"\0tandem{db0}/";
 
 /// The keys of `import --follow` (rule 69): its checkpoint, its journal and the lock of a cutover.
+/// Each namespace has its own (`Keyspace::qualify`).
 pub const IMPORT_CHECKPOINT_KEY: &[u8] = b"\0tandem{db15}/tandem:import";
 pub const IMPORT_JOURNAL_KEY: &[u8] = b"\0tandem{db15}/tandem:import:ttls";
 pub const IMPORT_LOCK_KEY: &[u8] = b"\0tandem{db15}/tandem:import:cutover";
@@ -22,7 +23,10 @@ pub const IMPORT_LOCK_KEY: &[u8] = b"\0tandem{db15}/tandem:import:cutover";
 /// Whether a stored key belongs to an importer, and is therefore never copied from or to Redis.
 #[must_use]
 pub fn is_import_key(key: &[u8]) -> bool {
-    [IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, IMPORT_LOCK_KEY].contains(&key)
+    let (database, name) = Database::split(key);
+    let has_name = |import: &&[u8]| name == Database::split(import).1;
+    database.index() == Database::COUNT - 1
+        && [IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, IMPORT_LOCK_KEY].iter().any(has_name)
 }
 
 /// The start of the keys that hold the libraries of `FUNCTION LOAD` (rule 72).

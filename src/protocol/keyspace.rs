@@ -8,8 +8,10 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::database::{Database, DatabaseNumber, SHARED_FUNCTIONS_KEY};
-use crate::system::SYSTEM_END;
+use crate::system::{SYSTEM_END, SYSTEM_PREFIX};
 use crate::types::{Key, KeySet};
 
 /// A key that is above the keys of all namespaces, and below all other keys above them.
@@ -34,12 +36,40 @@ pub enum Keyspace {
 }
 
 /// Identifies a namespace. Unlike a name, it is never used again.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct NamespaceId(pub [u8; 6]);
 
 /// The start of all stored keys of a namespace.
-#[derive(Clone, Copy, Eq, PartialEq, Ord, PartialOrd, Hash)]
+#[derive(Clone, Copy, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+#[serde(from = "EncodedPrefix", into = "EncodedPrefix")]
 pub struct NamespacePrefix([u8; NamespacePrefix::BYTES]);
+
+type EncodedPrefix = (NamespaceId, Option<KeySet>);
+
+/// Whether a scan or a watch of `prefix` includes `key`. No prefix spans several keyspaces.
+#[must_use]
+#[inline]
+pub fn has_prefix(key: &[u8], prefix: &[u8]) -> bool {
+    key.starts_with(prefix)
+        && (prefix.len() >= NamespacePrefix::BYTES || NamespacePrefix::split(key).is_none())
+}
+
+/// Where a scan of `prefix` continues after `key`. It skips the system rows and other keyspaces.
+#[must_use]
+pub fn skip_hidden(key: Key, prefix: &[u8]) -> Key {
+    let is_hidden = key.starts_with(SYSTEM_PREFIX) && Keyspace::of(prefix) == Keyspace::Shared;
+    if is_hidden { Key::from_static(NAMESPACES_END) } else { key }
+}
+
+/// The key with the same database and name in the shared keyspace. Tools print keys in this form.
+#[must_use]
+pub fn unqualify(key: &Key) -> Key {
+    match Keyspace::of(key) {
+        Keyspace::Shared => key.clone(),
+        own if *key == own.functions_key() => Keyspace::Shared.functions_key(),
+        Keyspace::Namespace(_) => Keyspace::Shared.same_key(key),
+    }
+}
 
 impl Keyspace {
     /// The keyspace of a stored key, or of a prefix of stored keys.
@@ -61,6 +91,41 @@ impl Keyspace {
     #[must_use]
     pub fn database(self, number: DatabaseNumber) -> Database {
         Database::in_keyspace(self, number)
+    }
+
+    /// Returns `None` if there is no database with this number.
+    #[must_use]
+    pub fn numbered(self, number: impl TryInto<u8>) -> Option<Database> {
+        DatabaseNumber::new(number).map(|number| self.database(number))
+    }
+
+    /// The inverse of `unqualify`. A key of this keyspace stays as it is.
+    #[must_use]
+    pub fn qualify(self, key: &Key) -> Key {
+        if self == Keyspace::Shared || self == Keyspace::of(key) {
+            key.clone()
+        } else if key == SHARED_FUNCTIONS_KEY {
+            self.functions_key()
+        } else {
+            self.same_key(key)
+        }
+    }
+
+    /// Like `qualify`. The empty prefix covers all databases, as in the shared keyspace.
+    #[must_use]
+    pub fn qualify_prefix(self, prefix: &Key) -> Key {
+        if prefix.is_empty() { Key::copy_from_slice(self.prefix()) } else { self.qualify(prefix) }
+    }
+
+    fn same_key(self, key: &Key) -> Key {
+        let (database, name) = Database::split(key);
+        self.database(database.number()).key(&key.slice_ref(name))
+    }
+
+    /// The key set of a namespace that is not sharded.
+    #[must_use]
+    pub fn key_set(self) -> Option<KeySet> {
+        if let Keyspace::Namespace(prefix) = self { prefix.key_set() } else { None }
     }
 
     /// In the order of their numbers.
@@ -118,6 +183,24 @@ impl NamespacePrefix {
     }
 }
 
+impl From<EncodedPrefix> for NamespacePrefix {
+    fn from((id, set): EncodedPrefix) -> NamespacePrefix {
+        NamespacePrefix::new(id, set)
+    }
+}
+
+impl From<NamespacePrefix> for EncodedPrefix {
+    fn from(prefix: NamespacePrefix) -> EncodedPrefix {
+        (prefix.id(), prefix.key_set())
+    }
+}
+
+impl fmt::Display for NamespaceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
 impl fmt::Debug for NamespacePrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("NamespacePrefix").field(&self.id()).field(&self.key_set()).finish()
@@ -167,11 +250,26 @@ mod tests {
                     assert_eq!(Database::split(&key), (database, &name[..]));
                     assert_eq!((Keyspace::of(&key), database.keyspace()), (keyspace, keyspace));
                     assert!(SYSTEM_END < &key[..] && &key[..] < NAMESPACES_END);
-                    assert!(is_reserved(&key) && !is_system(&key) && !is_functions_key(&key));
+                    assert!(!is_reserved(&key) && !is_system(&key) && !is_functions_key(&key));
+                    assert!(has_prefix(&key, keyspace.prefix()));
+                    assert!(!has_prefix(&key, b"") && !has_prefix(&key, SYSTEM_END));
                 }
             }
         }
         assert!(is_system(SYSTEM_END));
+    }
+
+    #[test]
+    fn tools_use_the_names_of_the_shared_keyspace() {
+        let keyspace = namespace(1, Some(2));
+        for name in ["", "a"] {
+            for (own, shared) in keys(keyspace, name).iter().zip(&keys(Keyspace::Shared, name)) {
+                assert_eq!((&unqualify(own), &keyspace.qualify(shared)), (shared, own));
+                assert_eq!(keyspace.qualify(own), own);
+            }
+        }
+        assert_eq!(unqualify(&keyspace.functions_key()), SHARED_FUNCTIONS_KEY);
+        assert_eq!(keyspace.qualify(&SHARED_FUNCTIONS_KEY.into()), keyspace.functions_key());
     }
 
     #[test]

@@ -11,6 +11,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::keyspace::has_prefix;
 use crate::message::{Step, StepAction};
 use crate::row::RowChange;
 use crate::system::NOTIFICATION_PREFIX;
@@ -69,7 +70,7 @@ impl<'a> VersionKey<'a> {
 pub fn omits_versions(rows: &[RowChange], prefix: &[u8]) -> bool {
     rows.iter().any(|row| {
         matches!(VersionKey::decode(&row.key), Some(VersionKey::Omitted { key })
-            if key.starts_with(prefix))
+            if has_prefix(key, prefix))
     })
 }
 

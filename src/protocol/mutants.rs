@@ -521,6 +521,8 @@ mutants! {
         "key sets are created on an incarnation that its process may never learn";
     FirstWallClockWins "first-wall-clock-wins"
         "the TTL clock starts from the wall clock of the first server that registers";
+    DeletedNamespaceReturns "deleted-namespace-returns"
+        "settings from a server that was down bring a deleted namespace back";
     VotesBeforeSync "votes-before-sync"
         "a metaserver reports a promise or a snapshot that it has not synced";
     PreVoteSkipped "pre-vote-skipped"

@@ -6,8 +6,8 @@
 //!
 //! Each thread of the sidecar is a `RespServer`, which shares the thread with the event loop of its
 //! own cluster client. A connection stays on one thread. `SharedSidecar` accepts the connections,
-//! and has the state that all threads share. Each further user has its own `RespServer` on each
-//! thread (`state/users.rs`).
+//! and has the state that all threads share. Each further user, and each namespace, has its own
+//! `RespServer` on each thread (`state/users.rs`).
 //!
 //! A module imports only those above it in this table (`tests/tidy/sidecar_layers.rs`).
 //!
@@ -56,6 +56,7 @@ pub use random::seed_thread;
 pub use server::listener::{ListenAddress, ListeningSocket};
 pub use state::RespServer;
 pub use state::clients::ClientSocketAddresses;
+pub use state::namespaces::NamespaceConnector;
 pub use state::reports::SidecarLocation;
 pub use state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar, SnapshotSource};
 pub use state::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};

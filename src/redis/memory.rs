@@ -24,6 +24,10 @@ pub const EXEMPT_BYTES: usize = 64 << 10;
 /// do not change the sum that all threads share.
 const RESERVATION_UNIT: usize = 4 << 10;
 
+/// A namespace may hold this many times the buffers, and the connections, that remain free. One
+/// that is alone gets nearly all, and some always remain for the others.
+pub const SHARE_FACTOR: usize = 8;
+
 /// The pool for the data of running commands.
 pub fn working_memory(options: &SidecarOptions) -> Arc<MemoryPool> {
     let bytes_max = options.transaction_bytes_max.max(options.reply_bytes_max);
@@ -34,22 +38,44 @@ pub struct BufferBudget {
     bytes_max: usize,
     /// The sum of all reservations.
     reserved_bytes: AtomicUsize,
+    /// For the share of a namespace: the sidecar's budget, which also counts its reservations.
+    whole: Option<Arc<BufferBudget>>,
 }
 
 impl BufferBudget {
     pub fn new(command_bytes_max: usize, reply_bytes_max: usize) -> Arc<BufferBudget> {
         let bytes_max = BUFFERED_BYTES_MAX.max(command_bytes_max).saturating_add(reply_bytes_max);
-        Arc::new(BufferBudget { bytes_max, reserved_bytes: AtomicUsize::new(0) })
+        Arc::new(BufferBudget { bytes_max, reserved_bytes: AtomicUsize::new(0), whole: None })
+    }
+
+    /// The share of one namespace.
+    pub fn share(self: &Arc<BufferBudget>) -> Arc<BufferBudget> {
+        let (bytes_max, whole) = (self.bytes_max, Some(self.clone()));
+        Arc::new(BufferBudget { bytes_max, reserved_bytes: AtomicUsize::new(0), whole })
     }
 
     pub fn free_bytes(&self) -> usize {
-        self.bytes_max.saturating_sub(self.reserved_bytes.load(Relaxed))
+        let reserved = self.reserved_bytes.load(Relaxed);
+        match &self.whole {
+            None => self.bytes_max.saturating_sub(reserved),
+            Some(whole) => {
+                whole.free_bytes().saturating_mul(SHARE_FACTOR).saturating_sub(reserved)
+                    / (SHARE_FACTOR + 1)
+            }
+        }
     }
 
     /// Above the limit, each connection waits for its client after one more reply. This is true if
     /// those replies have added half of the limit, so that no further large reply may be produced.
     pub fn is_overdrawn(&self) -> bool {
-        self.reserved_bytes.load(Relaxed) > self.bytes_max.saturating_add(self.bytes_max / 2)
+        let reserved = self.reserved_bytes.load(Relaxed);
+        match &self.whole {
+            None => reserved > self.bytes_max.saturating_add(self.bytes_max / 2),
+            Some(whole) => {
+                whole.is_overdrawn()
+                    || reserved > self.bytes_max - self.bytes_max / (2 * SHARE_FACTOR)
+            }
+        }
     }
 
     /// An empty reservation.
@@ -70,7 +96,9 @@ impl BufferReservation {
         let reserved = bytes - bytes % RESERVATION_UNIT;
         if reserved != self.bytes {
             // The addition wraps around, so it also subtracts.
-            self.budget.reserved_bytes.fetch_add(reserved.wrapping_sub(self.bytes), Relaxed);
+            for budget in [&self.budget].into_iter().chain(&self.budget.whole) {
+                budget.reserved_bytes.fetch_add(reserved.wrapping_sub(self.bytes), Relaxed);
+            }
             self.bytes = reserved;
         }
         bytes <= EXEMPT_BYTES || self.budget.free_bytes() > 0
@@ -80,5 +108,25 @@ impl BufferReservation {
 impl Drop for BufferReservation {
     fn drop(&mut self) {
         self.resize(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a namespace that takes all it can leaves memory for another.
+    //! Method: two shares of one budget.
+
+    use super::*;
+
+    #[test]
+    fn a_share_leaves_room_for_others() {
+        let whole = BufferBudget::new(0, 0);
+        let (greedy, other) = (whole.share(), whole.share());
+        let mut taken = greedy.reserve();
+        assert!(taken.resize(BUFFERED_BYTES_MAX / 4 * 3));
+        assert!(!taken.resize(BUFFERED_BYTES_MAX / 10 * 9));
+        assert!(other.reserve().resize(8 << 20) && whole.reserve().resize(8 << 20));
+        drop(taken);
+        assert_eq!(whole.free_bytes(), BUFFERED_BYTES_MAX);
     }
 }

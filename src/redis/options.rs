@@ -3,7 +3,8 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, DatabaseNumber};
+use tandem_protocol::keyspace::Keyspace;
 
 /// The sidecar's options.
 #[derive(Clone, Debug)]
@@ -41,6 +42,23 @@ pub struct SidecarOptions {
 }
 
 impl SidecarOptions {
+    /// No option that changes the meaning of commands applies in a namespace, so that all sidecars
+    /// agree. The namespace's own option decides about `FLUSHALL`.
+    pub(crate) fn in_keyspace(&self, keyspace: Keyspace) -> SidecarOptions {
+        if keyspace == Keyspace::Shared {
+            return self.clone();
+        }
+        let database = keyspace.database(DatabaseNumber::default());
+        let channel_database = database;
+        SidecarOptions {
+            database,
+            channel_database,
+            may_flush: true,
+            is_unordered: false,
+            ..self.clone()
+        }
+    }
+
     pub(crate) fn needs_auth(&self) -> bool {
         self.password.is_some() || self.has_users
     }

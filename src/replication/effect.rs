@@ -4,11 +4,13 @@
 //! ...) as inputs. An in-memory engine may complete an effect before the next one is performed. The
 //! driver reads the clock again for every input.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
 use tandem_protocol::key_counts::KeyCounts;
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
     Command, DedupSnapshot, FromExecutor, PeerMessage, RecordedOutcome, RegistrationDelayReason,
@@ -160,6 +162,8 @@ pub enum WorkerInput {
     HadFormat1,
     /// The `[[cache]]` settings, at the start and after each change.
     Caches(CacheRules),
+    /// The namespaces whose keys must be deleted, at the start and after each change (rule 84).
+    DeletedNamespaces(BTreeSet<NamespacePrefix>),
     /// A measurement has found that caches must shrink (rule 71).
     Evict(Vec<EvictionRequest>),
     /// A point read has completed, with the committed record of `key` if there is one.

@@ -19,6 +19,7 @@ pub mod data;
 pub mod driver;
 pub mod etcd;
 pub mod https;
+pub mod logins;
 pub mod logs;
 pub mod meta;
 pub mod metrics;

@@ -40,7 +40,7 @@ fn value() -> String {
 }
 
 async fn take_over(client: Client, retries: Rc<Cell<u32>>) -> StreamApplier {
-    let scope = FollowScope { source: String::new(), database: None };
+    let scope = FollowScope { source: String::new(), database: None, keyspace: Default::default() };
     let warn = Box::new(move |_: &str| retries.set(retries.get() + 1));
     let options = FollowOptions { scope, timeout: TIMEOUT, skips_unsupported: false, warn };
     let mut applier = StreamApplier::take_over(client, options, None).await.expect("it is alone");

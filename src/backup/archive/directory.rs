@@ -4,6 +4,7 @@
 //!   DIR/tandem-archive   an empty file that marks the directory
 //!   DIR/lock             locked by the process that writes
 //!   DIR/limit.json       the effects of the size limit
+//!   DIR/namespaces.json  the names and options of namespaces
 //!   DIR/000001/ ...      segments, each with its own marker
 //! ```
 //!

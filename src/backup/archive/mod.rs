@@ -19,6 +19,7 @@ mod cuts;
 pub(crate) mod directory;
 mod limiter;
 pub(crate) mod log;
+pub(crate) mod namespaces;
 mod report;
 mod retention;
 mod run;

@@ -66,6 +66,8 @@ pub fn run<F: Future<Output = ()>>(
     scope(|threads| {
         let _stop = limiter.stop_guard();
         threads.spawn(|| limiter.run());
+        let (_running, stop) = std::sync::mpsc::channel();
+        threads.spawn(move || super::namespaces::follow(context, &directory.path, &stop));
         let (mut backoff, mut complete_ms) = (FullDiskBackoff::default(), None);
         let is_signalled = Cell::new(false);
         loop {

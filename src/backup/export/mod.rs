@@ -51,6 +51,7 @@ pub fn run(
     out: impl Write,
 ) -> Result<(), ExportError> {
     let progress = context.frontend.start(Stage::Export, None);
+    let prefix = context.keyspace.qualify_prefix(&prefix);
     let mut scan = context.session().scan(prefix, ScanOptions::default()).skipping_damage();
     let mut printer = ExportPrinter::new(context, filter, out);
     let mut batch = Vec::new();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::{Map, Value as JsonValue};
 use tandem_client::{Error, ErrorKind, ScannedKey, Session, block_on};
 use tandem_os::clock;
+use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
@@ -142,7 +143,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
     }
 
     fn print_line(&mut self, key: &Key, value: &Value, revision: Revision) -> io::Result<()> {
-        record(&mut self.out, self.filter.format, key, Some(value), revision)
+        record(&mut self.out, self.filter.format, &unqualify(key), Some(value), revision)
     }
 
     /// Prints the current value of a key that was a collection when it was last seen.
@@ -201,7 +202,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
     ) -> Result<Map<String, JsonValue>, Error> {
         let ttl = block_on(self.session.engine().remaining_ttl(ttl_ms, lease))?;
         let ttl_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX).max(1));
-        let mut fields = record_object(key, value, revision);
+        let mut fields = record_object(&unqualify(key), value, revision);
         fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
         Ok(fields)
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, is_functions_key, is_import_key};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet, Revision};
@@ -26,6 +27,7 @@ use super::ExportError;
 use crate::error::KeyFailure;
 use crate::file::{BackupBlock, BackupFileReader, BackupFileWriter};
 use crate::manifest::ManifestKeySet;
+use crate::namespaces::{self, KeyspaceMap};
 use crate::recovery_point::RecoveryPoint;
 use crate::replay::RestoreTime;
 use crate::row::{SavedExpiration, SavedRow};
@@ -93,7 +95,8 @@ impl Snapshot {
         // A backup of format 1 ignores the origin, so its keys expire late rather than early.
         let has_origin = signals().and(manifest)?.format() != FormatVersion::V1;
         let ttl_origin_ms = if has_origin { started_ms } else { now_ms() };
-        let point = RecoveryPoint::open(directory.path(), RestoreTime::default(), &mut drop)?;
+        let mut point = RecoveryPoint::open(directory.path(), RestoreTime::default(), &mut drop)?;
+        point.keyspaces = KeyspaceMap::only(context.keyspace, Keyspace::Shared);
         let snapshot = Snapshot::new(point, frontend, signals);
         Ok(Snapshot { ttl_origin_ms, _temporary_backup: Some(directory), ..snapshot })
     }
@@ -101,10 +104,14 @@ impl Snapshot {
     /// As in a restore, each key gets the TTL that it had left.
     pub fn of_backup(
         path: &Path,
+        namespace: Option<&str>,
         frontend: &'static dyn Frontend,
     ) -> Result<Snapshot, BackupError> {
-        let point =
+        let mut point =
             RecoveryPoint::open(path, RestoreTime::default(), &mut |it| frontend.warn(&it))?;
+        let from =
+            namespaces::find(&point.namespaces, namespace.unwrap_or(namespaces::SHARED_NAME))?;
+        point.keyspaces = KeyspaceMap::only(from, Keyspace::Shared);
         Ok(Snapshot::new(point, frontend, frontend.catch_signals()?))
     }
 

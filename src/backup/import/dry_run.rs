@@ -60,7 +60,7 @@ pub fn preview(
             }
             ImportItem::Skipped => continue,
         };
-        let key = prefixed(prefix, &key);
+        let key = prefixed(context.keyspace, prefix, &key);
         let describe = || {
             let (database, name) = Database::split(&key);
             describe_key(name, database.index().into())

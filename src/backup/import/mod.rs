@@ -10,6 +10,7 @@
 //!
 //! Every format is streamed: memory use depends on the longest record, not on the file.
 
+mod copy;
 mod csv;
 mod decoding;
 pub(crate) mod detect;
@@ -40,6 +41,7 @@ use self::detect::ImportReadOptions;
 use self::item::{ImportItem, ImportRecord};
 use crate::BackupError;
 
+pub use self::copy::{CopySource, copy};
 pub use self::dry_run::{ImportPreview, preview};
 pub use self::live::{LiveCopyMethod, LiveSource};
 pub use self::loader::ImportCounts;

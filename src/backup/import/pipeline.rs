@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use encoding_rs::Encoding;
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 
 use super::decoding::PeekedInput;
 use super::detect::{self, ImportReadOptions};
@@ -80,10 +81,13 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
     let written = items.into_iter().try_for_each(|item| {
         match item.map_err(|cause| BackupError::local(format!("{cause} ({})", import.name())))? {
             ImportItem::Record(record) => {
-                writer.put(ImportRecord { key: prefixed(prefix, &record.key), ..record });
+                writer.put(ImportRecord {
+                    key: prefixed(context.keyspace, prefix, &record.key),
+                    ..record
+                });
             }
             ImportItem::Collection(mut collection) => {
-                collection.key = prefixed(prefix, &collection.key);
+                collection.key = prefixed(context.keyspace, prefix, &collection.key);
                 writer.put_collection(*collection)?;
             }
             ImportItem::Skipped => writer.counts.skipped += 1,
@@ -97,14 +101,18 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
     Ok(ImportCounts { stopped: written.err(), ..writer.finish() })
 }
 
-/// A key stays in its database.
-pub(super) fn prefixed(prefix: &[u8], key: &[u8]) -> Bytes {
+/// A key stays in its database. One that names a namespace already stays in that.
+pub(super) fn prefixed(keyspace: Keyspace, prefix: &[u8], key: &[u8]) -> Bytes {
+    if Keyspace::of(key) != Keyspace::Shared && prefix.is_empty() {
+        return Bytes::copy_from_slice(key);
+    }
     let (database, name) = Database::split(key);
     if key.is_empty() && prefix.is_empty() {
         // The cluster refuses it. Only an RDB file or an export has the empty name of a database.
         return Bytes::new();
     }
-    database.key(&[prefix, name].concat().into())
+    let key = database.key(&[prefix, name].concat().into());
+    if database.keyspace() == Keyspace::Shared { keyspace.qualify(&key) } else { key }
 }
 
 pub(super) fn open<'a>(
@@ -167,7 +175,10 @@ mod tests {
 
     #[test]
     fn a_prefixed_key_stays_in_its_database() {
-        assert_eq!(prefixed(b"copy/", b"a"), "copy/a");
-        assert_eq!(prefixed(b"copy/", b"\0tandem{db1}/a"), "\0tandem{db1}/copy/a");
+        assert_eq!(prefixed(Keyspace::Shared, b"copy/", b"a"), "copy/a");
+        assert_eq!(
+            prefixed(Keyspace::Shared, b"copy/", b"\0tandem{db1}/a"),
+            "\0tandem{db1}/copy/a"
+        );
     }
 }

@@ -149,6 +149,7 @@ pub fn options_of(
     now_ms: fn() -> u64,
 ) -> RdbImportOptions {
     RdbImportOptions {
+        keyspace: context.keyspace,
         prefix: import.prefix.clone(),
         database: import.server.as_ref().and_then(|it| it.server.url.database),
         slots: None,

@@ -14,6 +14,7 @@ use crate::BackupError;
 use crate::archive::log::{ArchiveLogReader, ArchivedChange, ArchivedRow};
 use crate::file::{BackupBlock, BackupFileReader};
 use crate::manifest::ManifestKeySet;
+use crate::namespaces::KeyspaceMap;
 use crate::row::{self, LiveLeases, SavedRow};
 
 pub struct BlockStream<'a> {
@@ -22,6 +23,8 @@ pub struct BlockStream<'a> {
     base_revision: Revision,
     cursor: Option<ReplayCursor<'a>>,
     leases: &'a LiveLeases,
+    /// `None` keeps all keys as they are.
+    keyspaces: Option<&'a KeyspaceMap>,
 }
 
 /// The changes of a key set after its base backup.
@@ -51,17 +54,31 @@ impl<'a> BlockStream<'a> {
             cursor =
                 Some(ReplayCursor { plan, prefix, log, offsets, intent_rows, ttls: Vec::new() });
         }
-        Ok(BlockStream { base: Some(base), base_revision: file.revision(), cursor, leases })
+        Ok(BlockStream {
+            base: Some(base),
+            base_revision: file.revision(),
+            cursor,
+            leases,
+            keyspaces: None,
+        })
+    }
+
+    pub fn in_keyspaces(self, keyspaces: &'a KeyspaceMap) -> BlockStream<'a> {
+        BlockStream { keyspaces: Some(keyspaces), ..self }
     }
 
     /// The next block, and its length in the backup's file.
     pub fn next(&mut self) -> Result<(BackupBlock, u64), BackupError> {
-        Ok(match self.next_unfiltered()? {
+        let (block, bytes) = match self.next_unfiltered()? {
             (BackupBlock::Rows(rows), bytes) => {
                 let rows = rows.into_iter().map(|it| it.restored(self.leases));
                 (BackupBlock::Rows(rows.collect()), bytes)
             }
             other => other,
+        };
+        Ok(match self.keyspaces {
+            Some(keyspaces) => (keyspaces.block(block, self.leases), bytes),
+            None => (block, bytes),
         })
     }
 

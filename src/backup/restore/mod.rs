@@ -5,13 +5,14 @@
 //!                     -> write each key once -> summary
 //! ```
 //!
-//! Nothing is written until all checks have passed. A restore never deletes an existing key, and
+//! Nothing is written until all checks have passed. Only `--replace` deletes existing keys, and
 //! every write is conditional (see `key` and `collection`).
 
 mod collection;
 mod keep_alive;
 mod key;
 mod leases;
+mod namespaces;
 mod rate_limit;
 mod revisions;
 mod selection;
@@ -24,6 +25,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::types::Key;
 
 use self::keep_alive::with_keep_alive;
@@ -38,6 +40,7 @@ use crate::verify::verify_backup;
 use crate::{BackupContext, BackupError, Stage, in_parallel, threads, threads_under_load};
 
 pub use self::key::SkipReason;
+pub use self::namespaces::NamespaceCreator;
 pub use self::summary::{IncompleteRestore, KeyAndByteCount, RestoreSummary};
 pub use crate::replay::RestoreTime;
 
@@ -49,6 +52,10 @@ pub struct RestoreOptions {
     pub directory: PathBuf,
     /// Only keys with one of these prefixes are restored; all keys if there is none.
     pub prefixes: Vec<Key>,
+    /// Only this namespace of the backup is restored, into the keyspace of the context.
+    pub from_namespace: Option<String>,
+    /// The selected keys of the namespace are deleted first.
+    pub replaces: bool,
     /// Only keys that this other backup omits are restored, and existing keys are kept.
     pub omitted_by: Option<PathBuf>,
     /// Existing keys without a TTL are overwritten.
@@ -66,6 +73,8 @@ pub struct Restore<'a> {
     context: &'a BackupContext,
     options: &'a RestoreOptions,
     point: RecoveryPoint,
+    /// `options.prefixes`, in the keyspace of the context.
+    prefixes: Vec<Key>,
     omitted: Option<OmittedKeys>,
     target: TargetClusterState,
     /// The number of keys to restore.
@@ -76,17 +85,45 @@ impl<'a> Restore<'a> {
     pub fn check(
         context: &'a BackupContext,
         options: &'a RestoreOptions,
+        create: NamespaceCreator<'_>,
     ) -> Result<Restore<'a>, BackupError> {
         let frontend = context.frontend;
         let omitted = options.omitted_by.as_deref().map(OmittedKeys::of_backup).transpose()?;
-        let point =
+        let mut point =
             RecoveryPoint::open(&options.directory, options.time, &mut |it| frontend.warn(&it))?;
         verify_backup(&point.directory, &point.manifest, frontend)?;
         let session = context.session();
-        let target = TargetClusterState::inspect(&session, &options.prefixes)?;
-        let mut restore = Restore { context, options, point, omitted, target, keys: 0 };
+        let missing;
+        (point.keyspaces, missing) = namespaces::plan(context, options, &point.namespaces)?;
+        let keyspace = context.keyspace;
+        let mut prefixes =
+            Vec::from_iter(options.prefixes.iter().map(|it| keyspace.qualify_prefix(it)));
+        if prefixes.is_empty() && keyspace != Keyspace::Shared {
+            prefixes.push(Key::copy_from_slice(keyspace.prefix()));
+        }
+        let mut target = TargetClusterState::inspect(&session, &prefixes)?;
+        target.holds_keys |= keyspace != Keyspace::Shared;
+        for other in point.keyspaces.0.values().filter(|other| **other != keyspace) {
+            if target.occupied.is_none()
+                && has_keys(&session, &Key::copy_from_slice(other.prefix()))?
+            {
+                target = TargetClusterState { holds_keys: true, occupied: Some(Key::new()) };
+            }
+        }
+        let mut restore = Restore { context, options, point, prefixes, omitted, target, keys: 0 };
         if let Some(refusal) = restore.refusal().filter(|_| !options.dry_run) {
             return Err(refusal);
+        }
+        for saved in missing {
+            if options.dry_run {
+                let name = &saved.namespace.name;
+                frontend.warn(&format!(
+                    "the namespace {name} would be created; its keys are not counted"
+                ));
+            } else {
+                let created = Keyspace::Namespace(create(&saved)?);
+                restore.point.keyspaces.0.insert(Keyspace::Namespace(saved.prefix), created);
+            }
         }
         restore.keys = validation::check(context, &session, &restore.selection())?;
         Ok(restore)
@@ -119,6 +156,10 @@ impl<'a> Restore<'a> {
         let Restore { context, options, point, target, .. } = self;
         let signals = context.frontend.catch_signals();
         let signals = signals.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
+        for prefix in self.prefixes.iter().filter(|_| options.replaces && !options.dry_run) {
+            let deleted = namespaces::delete_keys(&context.session(), prefix);
+            deleted.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
+        }
         let rate = options.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });
         let limits = &context.limits;
         let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
@@ -148,7 +189,7 @@ impl<'a> Restore<'a> {
     }
 
     fn selection(&self) -> RestoreSelection<'_> {
-        let prefixes = &self.options.prefixes;
+        let prefixes = &self.prefixes;
         let omitted = self.omitted.as_ref();
         RestoreSelection { point: &self.point, prefixes, omitted }
     }
@@ -163,10 +204,7 @@ struct TargetClusterState {
 
 impl TargetClusterState {
     fn inspect(session: &Session, prefixes: &[Key]) -> Result<TargetClusterState, BackupError> {
-        let has_keys = |prefix: &Key| {
-            let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
-            block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
-        };
+        let has_keys = |prefix: &Key| has_keys(session, prefix);
         for prefix in prefixes {
             if has_keys(prefix)? {
                 return Ok(TargetClusterState { holds_keys: true, occupied: Some(prefix.clone()) });
@@ -184,9 +222,17 @@ impl TargetClusterState {
     }
 }
 
+fn has_keys(session: &Session, prefix: &Key) -> tandem_client::Result<bool> {
+    let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
+    block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
+}
+
 fn occupied(prefix: &Key) -> BackupError {
     let found = match prefix.is_empty() {
         true => "the cluster is not empty: restore into an empty cluster, or".to_owned(),
+        false if Keyspace::of(prefix) != Keyspace::Shared => {
+            "the namespace already has keys: add --replace, which deletes them first, or".to_owned()
+        }
         false => format!("the cluster already has keys {}:", describe_prefix(prefix)),
     };
     let message = format!(

@@ -27,7 +27,7 @@ impl Restore<'_> {
     fn has_reached_backup(&self) -> Result<bool, BackupError> {
         let revisions = &self.point.newest;
         // A client may be restricted to the prefixes that it restores.
-        let prefix = self.options.prefixes.first().cloned().unwrap_or_default();
+        let prefix = self.prefixes.first().cloned().unwrap_or_default();
         let first_key = |set| Command::Scan {
             set: KeySet(set as u16),
             prefix: prefix.clone(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::row::{ValueKind, length_of};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::text;
@@ -52,7 +53,9 @@ impl RestoreSelection<'_> {
     /// The prefixes, and those that name no database in every numbered database.
     pub(super) fn prefixes_in_all_databases(&self) -> Vec<Key> {
         let mut all = self.prefixes.to_vec();
-        for prefix in self.prefixes.iter().filter(|it| !Database::is_numbered(it)) {
+        let is_plain =
+            |it: &&Key| !Database::is_numbered(it) && Keyspace::of(it) == Keyspace::Shared;
+        for prefix in self.prefixes.iter().filter(is_plain) {
             all.extend(Database::ALL[1..].iter().map(|database| database.key_prefix(prefix)));
         }
         all
@@ -131,6 +134,7 @@ fn apply(
 pub(super) fn describe_prefix(prefix: &[u8]) -> String {
     match Database::split(prefix) {
         (Database::DEFAULT, _) => format!("with the prefix {}", text::escaped(prefix)),
+        (database, _) if database.keyspace().prefix() == prefix => "in the namespace".to_owned(),
         (database, []) => format!("in database {database}"),
         (database, name) => {
             format!("with the prefix {} in database {database}", text::escaped(name))

@@ -111,7 +111,7 @@ pub(super) struct CasTask {
 
 impl ClientTask for CasTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let key = self.key.clone();
+        let key = context.key(&self.key);
         let expect = self.expect.clone();
         let value = self.value.as_ref().map(ValueSource::read).transpose()?;
         let session = context.session().with_writes(self.to);

@@ -37,15 +37,15 @@ impl ClientTask for CountTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let keys = block_on(count(&context.session(), &self.prefix))?;
+        let keys = match self.prefix.is_empty() {
+            true => context.for_backup().count_keys(None)?,
+            false => block_on(count(&context.session(), &context.key(&self.prefix)))?,
+        };
         context.succeed(|| json!({ "keys": keys }), &keys.to_string())
     }
 }
 
 async fn count(session: &Session, prefix: &Bytes) -> tandem_client::Result<u64> {
-    if prefix.is_empty() {
-        return session.count_keys().await;
-    }
     let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
     let mut scan = session.scan_keys(prefix.clone(), options);
     let mut keys = 0;

@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use serde_json::json;
 use tandem_client::{Answer, Operation, ScanOptions, WriteTo, block_on};
+use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -79,7 +80,7 @@ pub(super) struct DeleteTask {
 impl ClientTask for DeleteTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_writes(self.to);
-        let deleted = block_on(session.delete(self.key.clone()))?;
+        let deleted = block_on(session.delete(context.key(&self.key)))?;
         let position = output::position(deleted.position);
         let json = || json!({ "position": position, "existed": deleted.existed });
         context.print(json, if deleted.existed { "deleted" } else { "key not found" })?;
@@ -105,8 +106,8 @@ impl ClientTask for DeleteManyTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let mut keys = self.keys.clone();
-        let prefix = self.prefix.clone();
+        let mut keys = Vec::from_iter(self.keys.iter().map(|key| context.key(key)));
+        let prefix = self.prefix.as_ref().map(|prefix| context.keyspace.qualify_prefix(prefix));
         let session = context.session().with_writes(self.to);
         let mut scan = prefix.map(|prefix| session.scan_keys(prefix, ScanOptions::default()));
         let mut deleted = 0_u64;
@@ -125,7 +126,7 @@ impl ClientTask for DeleteManyTask {
                 break;
             }
             if self.dry_run {
-                for key in &batch {
+                for key in &Vec::from_iter(batch.iter().map(unqualify)) {
                     match context.format {
                         OutputFormat::Json => {
                             output::json(&output::bytes_field("key", key).into())?

@@ -122,7 +122,7 @@ impl ClientTask for GetTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let GetTask { ref key, from } = *self;
         let started = clock::now();
-        let read = block_on(context.session().with_reads(from).get(key.clone()))?;
+        let read = block_on(context.session().with_reads(from).get(context.key(key)))?;
         let exit = if read.item.is_some() { Exit::Success } else { Exit::NotFound };
         match (context.format, read.item) {
             (OutputFormat::Json, item) => {
@@ -131,7 +131,7 @@ impl ClientTask for GetTask {
                 object.insert("found".to_owned(), item.is_some().into());
                 if item.is_some()
                     && let Ok(Measure { expires_in: Some(ttl), .. }) =
-                        block_on(context.session().measure(key.clone()))
+                        block_on(context.session().measure(context.key(key)))
                 {
                     object.insert("expires_in_ms".to_owned(), (ttl.as_millis() as u64).into());
                 }
@@ -183,7 +183,7 @@ impl ClientTask for GetManyTask {
         let format = context.format.of_lines();
         let mut exit = Exit::Success;
         for keys in self.keys.chunks(BATCH_KEYS_MAX) {
-            let reads = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
+            let reads = keys.iter().map(|key| Operation::Get { key: context.key(key) }).collect();
             for (key, answer) in keys.iter().zip(block_on(session.batch(reads))) {
                 if let Answer::Found { value, revision, .. } = answer? {
                     output::record(&mut out, format, key, Some(&value), revision)?;

@@ -58,7 +58,7 @@ pub(super) struct IncrTask {
 impl ClientTask for IncrTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_writes(self.to);
-        let count = block_on(session.incr(self.key.clone(), self.by))?;
+        let count = block_on(session.incr(context.key(&self.key), self.by))?;
         let json = || json!({ "position": output::position(count.position), "value": count.value });
         context.succeed(json, &count.value.to_string())
     }

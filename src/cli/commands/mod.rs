@@ -21,6 +21,7 @@ mod incr;
 mod lease;
 mod lock;
 mod manual;
+mod namespace;
 mod put;
 mod rebuild;
 mod scan;
@@ -49,30 +50,35 @@ const SETUP: &str = "Setup";
 
 /// The top-level commands, in the order of the help.
 pub const COMMANDS: &[CommandEntry] = &[
-    CommandEntry::command::<get::Args>("get").under(KEYS),
-    CommandEntry::command::<put::Args>("put").under(KEYS),
-    CommandEntry::command::<delete::Args>("delete").under(KEYS),
-    CommandEntry::command::<cas::Args>("cas").under(KEYS),
-    CommandEntry::command::<incr::Args>("incr").under(KEYS),
-    CommandEntry::command::<ttl::Args>("ttl").under(KEYS),
-    CommandEntry::command::<stat::Args>("stat").under(KEYS),
-    CommandEntry::command::<txn::Args>("txn").under(KEYS),
-    CommandEntry::command::<scan::Args>("scan").under(KEYS),
-    CommandEntry::command::<count::Args>("count").under(KEYS),
-    CommandEntry::command::<collections::lists::Args>("lists").under(COLLECTIONS),
-    CommandEntry::command::<collections::hashes::Args>("hashes").under(COLLECTIONS),
-    CommandEntry::command::<collections::sets::Args>("sets").under(COLLECTIONS),
-    CommandEntry::command::<collections::sorted_sets::Args>("zsets").under(COLLECTIONS),
-    CommandEntry::command::<collections::streams::Args>("streams").under(COLLECTIONS),
-    CommandEntry::command::<watch::Args>("watch").under(COORDINATION),
+    CommandEntry::command::<get::Args>("get").under(KEYS).in_namespaces(),
+    CommandEntry::command::<put::Args>("put").under(KEYS).in_namespaces(),
+    CommandEntry::command::<delete::Args>("delete").under(KEYS).in_namespaces(),
+    CommandEntry::command::<cas::Args>("cas").under(KEYS).in_namespaces(),
+    CommandEntry::command::<incr::Args>("incr").under(KEYS).in_namespaces(),
+    CommandEntry::command::<ttl::Args>("ttl").under(KEYS).in_namespaces(),
+    CommandEntry::command::<stat::Args>("stat").under(KEYS).in_namespaces(),
+    CommandEntry::command::<txn::Args>("txn").under(KEYS).in_namespaces(),
+    CommandEntry::command::<scan::Args>("scan").under(KEYS).in_namespaces(),
+    CommandEntry::command::<count::Args>("count").under(KEYS).in_namespaces(),
+    CommandEntry::command::<collections::lists::Args>("lists").under(COLLECTIONS).in_namespaces(),
+    CommandEntry::command::<collections::hashes::Args>("hashes").under(COLLECTIONS).in_namespaces(),
+    CommandEntry::command::<collections::sets::Args>("sets").under(COLLECTIONS).in_namespaces(),
+    CommandEntry::command::<collections::sorted_sets::Args>("zsets")
+        .under(COLLECTIONS)
+        .in_namespaces(),
+    CommandEntry::command::<collections::streams::Args>("streams")
+        .under(COLLECTIONS)
+        .in_namespaces(),
+    CommandEntry::command::<watch::Args>("watch").under(COORDINATION).in_namespaces(),
     CommandEntry::group::<lease::Args>("lease", lease::COMMANDS).under(COORDINATION),
     CommandEntry::command::<lock::Args>("lock").under(COORDINATION),
     CommandEntry::command::<elect::Args>("elect").under(COORDINATION),
-    CommandEntry::command::<import::Args>("import").under(TRANSFER),
-    CommandEntry::command::<export::Args>("export").under(TRANSFER),
-    CommandEntry::command::<verify::Args>("verify").under(TRANSFER),
-    CommandEntry::command::<cutover::Args>("cutover").under(TRANSFER),
+    CommandEntry::command::<import::Args>("import").under(TRANSFER).in_namespaces(),
+    CommandEntry::command::<export::Args>("export").under(TRANSFER).in_namespaces(),
+    CommandEntry::command::<verify::Args>("verify").under(TRANSFER).in_namespaces(),
+    CommandEntry::command::<cutover::Args>("cutover").under(TRANSFER).in_namespaces(),
     CommandEntry::command::<status::Args>("status").under(CLUSTER),
+    CommandEntry::group::<namespace::Args>("namespace", namespace::COMMANDS).under(CLUSTER),
     CommandEntry::command::<console::Args>("console").under(CLUSTER),
     CommandEntry::command::<wait::Args>("wait").under(CLUSTER),
     CommandEntry::group::<admin::Args>("admin", admin::COMMANDS).under(CLUSTER),

@@ -66,7 +66,7 @@ impl CliCommand for Args {
         ..CommandSyntax::KEY
     };
 
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
         let key = values::key(self.key)?;
         let value = match self.source {
             ValueSourceArgs { file: Some(path), .. } => ValueSource::File(path),
@@ -76,6 +76,9 @@ impl CliCommand for Args {
             let to = self.acks.write_to();
             return Ok(ValidatedTask::client(PutTask { key, value, ttl: self.ttl.ttl, to }));
         };
+        if globals.namespace.is_some() {
+            return Err("a namespace has no leases; use --ttl".to_owned());
+        }
         let lease = values::bytes("--lease", lease)?;
         Ok(ValidatedTask::client(PutWithLeaseTask { key, value, lease, if_absent: self.if_absent }))
     }
@@ -91,7 +94,7 @@ pub(super) struct PutTask {
 
 impl ClientTask for PutTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let key = self.key.clone();
+        let key = context.key(&self.key);
         let value = self.value.read()?;
         let session = context.session().with_writes(self.to);
         let written = match self.ttl {
@@ -116,7 +119,7 @@ pub(super) struct PutWithLeaseTask {
 
 impl ClientTask for PutWithLeaseTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let key = self.key.clone();
+        let key = context.key(&self.key);
         let value = self.value.read()?;
         let name = &self.lease;
         let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 use tandem_client::{ScanOptions, block_on};
+use tandem_protocol::keyspace::unqualify;
 use tandem_server::Exit;
 
 use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
@@ -58,6 +59,7 @@ impl ClientTask for ScanTask {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let ScanTask { ref prefix, limit, keys_only } = *self;
+        let prefix = context.keyspace.qualify_prefix(prefix);
         let mut left = limit.unwrap_or(u64::MAX);
         let page_items_max = ScanOptions::default().page_items_max;
         let page_items_max =
@@ -65,13 +67,14 @@ impl ClientTask for ScanTask {
         let options = ScanOptions { page_items_max, ..ScanOptions::default() };
         let session = context.session();
         let mut scan = if keys_only {
-            session.scan_keys(prefix.clone(), options)
+            session.scan_keys(prefix, options)
         } else {
-            session.scan(prefix.clone(), options)
+            session.scan(prefix, options)
         };
         let mut out = io::BufWriter::new(io::stdout().lock());
         while left > 0 {
-            let Some(record) = block_on(scan.next_key())? else { break };
+            let Some(mut record) = block_on(scan.next_key())? else { break };
+            record.key = unqualify(&record.key);
             left -= 1;
             let shows_type = !keys_only || context.format == OutputFormat::Json;
             if record.kind.is_collection() && shows_type {

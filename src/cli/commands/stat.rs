@@ -40,7 +40,7 @@ struct StatTask {
 
 impl ClientTask for StatTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let Some(found) = block_on(context.session().describe(self.key.clone()))? else {
+        let Some(found) = block_on(context.session().describe(context.key(&self.key)))? else {
             print_stderr(format_args!("tandem: key {} not found", text::in_quotes(&self.key)));
             return Ok(Exit::NotFound);
         };

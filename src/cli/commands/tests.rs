@@ -122,6 +122,7 @@ fn global_options_may_follow_the_command() {
         config: "x.toml".into(),
         connection: tandem_config::ClientConfig::new().endpoints("a,b").key("k"),
         identity: Some("app".to_owned()),
+        namespace: None,
         timeout: Some(Duration::from_secs(2)),
         format: OutputFormat::Json,
         role: ProcessRole::Client,

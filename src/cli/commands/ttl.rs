@@ -39,7 +39,7 @@ struct PrintTtlTask {
 
 impl ClientTask for PrintTtlTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let measure = block_on(context.session().measure(self.key.clone()))?;
+        let measure = block_on(context.session().measure(context.key(&self.key)))?;
         if measure.length.is_none() {
             print_stderr(format_args!("tandem: key {} not found", text::in_quotes(&self.key)));
             return Ok(Exit::NotFound);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tandem_client::engine::BufferedTransaction;
 use tandem_client::{Commit, Ttl, block_on};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -85,7 +86,7 @@ impl ClientTask for TxnTask {
         block_on(async {
             loop {
                 let mut transaction = attempts.begin().await?;
-                let report = match self.apply(&mut transaction).await {
+                let report = match self.apply(context.keyspace, &mut transaction).await {
                     Ok(report) => Ok(report),
                     Err(TxnStepError::Read(error)) => return Err(error.into()),
                     // Like a failed condition, this counts only if the reads are validated.
@@ -121,15 +122,16 @@ impl TxnTask {
     /// stay in the transaction, so the condition still fails when the else branch commits.
     async fn apply(
         &self,
+        keyspace: Keyspace,
         transaction: &mut BufferedTransaction,
     ) -> Result<TxnReport, TxnStepError> {
         let mut report = TxnReport { unmet: None, results: Vec::new() };
         for (number, step) in (1..).zip(&self.steps) {
-            let Some(result) = step.apply(transaction).await? else {
+            let Some(result) = step.apply(keyspace, transaction).await? else {
                 transaction.discard_writes();
                 report = TxnReport { unmet: Some(number), results: Vec::new() };
                 for step in &self.otherwise {
-                    report.results.extend(step.apply(transaction).await?);
+                    report.results.extend(step.apply(keyspace, transaction).await?);
                 }
                 break;
             };
@@ -206,27 +208,35 @@ impl TxnStep {
     /// Applies the step to `transaction`. Returns none if the step is a condition that fails.
     async fn apply(
         &self,
+        keyspace: Keyspace,
         transaction: &mut BufferedTransaction,
     ) -> Result<Option<TxnStepResult>, TxnStepError> {
         Ok(Some(match self {
-            TxnStep::Get(key) => TxnStepResult::Value(transaction.get(key.clone()).await?),
+            TxnStep::Get(key) => {
+                TxnStepResult::Value(transaction.get(keyspace.qualify(key)).await?)
+            }
             TxnStep::Put(key, value) => {
-                transaction.put_blind(key.clone(), value.clone(), Ttl::Endless);
+                transaction.put_blind(keyspace.qualify(key), value.clone(), Ttl::Endless);
                 TxnStepResult::Done
             }
             TxnStep::Delete(key) => {
-                transaction.delete_blind(key.clone());
+                transaction.delete_blind(keyspace.qualify(key));
                 TxnStepResult::Done
             }
             TxnStep::Incr(key, by) => {
-                let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
+                let value = transaction
+                    .get(keyspace.qualify(key))
+                    .await?
+                    .unwrap_or(Bytes::from_static(b"0"));
                 let number = std::str::from_utf8(&value).ok().and_then(|it| it.parse::<i64>().ok());
                 let sum = number.and_then(|it| it.checked_add(*by));
                 let sum = sum.ok_or_else(|| TxnStepError::NotANumber(key.clone()))?;
-                transaction.put(key.clone(), sum.to_string(), Ttl::Unchanged).await?;
+                transaction.put(keyspace.qualify(key), sum.to_string(), Ttl::Unchanged).await?;
                 TxnStepResult::Number(sum)
             }
-            TxnStep::Expect(key, value) if transaction.get(key.clone()).await? == *value => {
+            TxnStep::Expect(key, value)
+                if transaction.get(keyspace.qualify(key)).await? == *value =>
+            {
                 TxnStepResult::Done
             }
             TxnStep::Expect(..) => return Ok(None),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tandem_client::{Error, ErrorKind, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
+use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
@@ -101,8 +102,10 @@ impl ClientTask for WatchTask {
         let session = context.session();
         let from = self.from.clone();
         let mut watch = match &self.scope {
-            WatchedKeyOrPrefix::Key(key) => session.watch_key(key.clone(), from),
-            WatchedKeyOrPrefix::Prefix(prefix) => session.watch(prefix.clone(), from),
+            WatchedKeyOrPrefix::Key(key) => session.watch_key(context.key(key), from),
+            WatchedKeyOrPrefix::Prefix(prefix) => {
+                session.watch(context.keyspace.qualify_prefix(prefix), from)
+            }
         };
         let limit = self.limit.unwrap_or(u64::MAX);
         let mut unprinted = None;
@@ -196,6 +199,8 @@ fn write(format: OutputFormat, event: &WatchEvent) -> io::Result<()> {
         WatchEvent::Restarted => ("restart", None, None, None),
         _ => return Ok(()),
     };
+    let key = key.map(unqualify);
+    let key = key.as_ref();
     let collection = match event {
         WatchEvent::CollectionChanged { kind, .. } | WatchEvent::CollectionPresent { kind, .. } => {
             Some(kind.name())

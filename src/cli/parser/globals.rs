@@ -51,8 +51,12 @@ pub struct Args {
     /// Client or admin identity to use [default: one whose certificate is on this machine]
     #[arg(long = "as", global = true, value_name = "NAME", env = "TANDEM_AS")]
     #[arg(help_heading = GLOBAL)]
-    name: Option<String>,
+    identity: Option<String>,
 
+    /// Namespace that a command on keys, a migration or a restore uses. Needs an admin identity
+    /// [default: the shared keyspace]
+    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
+    namespace: Option<String>,
     /// Request timeout, such as 500ms or 10s [default: 5s, or as stated for the command]
     #[arg(long, global = true, value_name = "TIME", env = "TANDEM_TIMEOUT")]
     #[arg(value_parser = values::or_empty(values::duration), help_heading = GLOBAL)]
@@ -122,6 +126,8 @@ pub struct GlobalOptions {
     pub connection: ClientConfig,
     /// The value of `--as`.
     pub identity: Option<String>,
+    /// An empty name is an error, so that an unset variable never selects the shared keyspace.
+    pub namespace: Option<String>,
     pub timeout: Option<Duration>,
     pub format: OutputFormat,
     pub role: ProcessRole,
@@ -143,7 +149,8 @@ impl From<Args> for GlobalOptions {
                 .cacert(args.ca_file.unwrap_or_default())
                 .cert(args.certificate_file.unwrap_or_default())
                 .key(args.key_file.unwrap_or_default()),
-            identity: args.name.filter(|it| !it.is_empty()),
+            identity: args.identity.filter(|it| !it.is_empty()),
+            namespace: args.namespace,
             timeout: args.timeout.and_then(|it| it.0),
             format: args.output,
             role: args.role,

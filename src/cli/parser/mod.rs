@@ -111,6 +111,9 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, cl
     let selected = CommandEntry::selected(commands::COMMANDS, &matches);
     let rejected = |message: &str| Err(usage_error(message.to_owned()));
     let task = match (selected, sidecar) {
+        (None, _) if globals.namespace.is_some() => rejected(
+            "--namespace needs a command; a Redis client selects its namespace by its password",
+        ),
         (None, None) => task_of_role(&globals).map_err(usage_error),
         (None, Some(sidecar)) if globals.role == ProcessRole::Client => {
             Ok(ValidatedTask::process(sidecar))

@@ -38,7 +38,8 @@ impl<'a> ClientsByIdentity<'a> {
 
     /// Runs `task`, and leaves its client connected.
     pub fn run(&self, task: &dyn ClientTask, globals: &GlobalOptions) -> Exit {
-        let connect = || self.client((globals.identity.clone(), task.profile().role));
+        let role = runner::role_for(&task.profile(), globals);
+        let connect = || self.client((globals.identity.clone(), role));
         runner::run_client(task, self.config, globals, connect, drop)
     }
 

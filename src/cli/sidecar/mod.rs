@@ -343,6 +343,9 @@ impl RunSidecarTask {
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
             sidecar.register(SidecarLocation { host, address: at }, default_identity).await;
+            sidecar.enable_namespaces(Box::new(move |logins| {
+                users::connect_local(builder.clone().with_logins(logins))
+            }));
             let mut users = users;
             if let Some((_, _, definitions)) = &mut users {
                 sidecar.set_users(std::mem::take(definitions)).await;

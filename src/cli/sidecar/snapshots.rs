@@ -39,7 +39,13 @@ pub fn source(builder: ClientBuilder, timeout: Duration) -> SnapshotSource {
     Arc::new(move || {
         let client = builder.clone().connect().map_err(|error| error.to_string())?;
         let (limits, frontend) = (ServerLimits::default(), &SidecarFrontend);
-        let file = write(&BackupContext { client: client.clone(), limits, timeout, frontend });
+        let file = write(&BackupContext {
+            client: client.clone(),
+            keyspace: Default::default(),
+            limits,
+            timeout,
+            frontend,
+        });
         block_on(client.close());
         file.map_err(|error| error.message)
     })

@@ -30,6 +30,13 @@ pub fn client_builder(
     ClientBuilder::resolved(config, credentials).timeout(timeout)
 }
 
+/// Starts a client on the calling thread.
+pub fn connect_local(builder: ClientBuilder) -> Result<tandem_client::Client, String> {
+    let (client, running) = builder.connect_local().map_err(|it| it.to_string())?;
+    spawn_local(running);
+    Ok(client)
+}
+
 /// Its clients know the metaservers that those of `default` have learned, because the configured
 /// ones may all have been replaced before the user is added.
 pub fn identity(
@@ -44,11 +51,7 @@ pub fn identity(
     UserIdentity {
         description: format!("{credentials:?}"),
         snapshots: snapshots::source(builder.clone(), timeout),
-        connect: Arc::new(move || {
-            let (client, running) = builder.clone().connect_local().map_err(|it| it.to_string())?;
-            spawn_local(running);
-            Ok(client)
-        }),
+        connect: Arc::new(move || connect_local(builder.clone())),
         certificate: Arc::new(move || {
             Some(TlsCredentials::load(&ca_file, &files.certificate, &files.key).ok()?.facts())
         }),

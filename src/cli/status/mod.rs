@@ -12,6 +12,7 @@ pub mod format;
 pub mod integrity;
 pub mod losses;
 mod metaservers;
+pub mod namespaces;
 mod planned;
 mod servers;
 pub mod settings;

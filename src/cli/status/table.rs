@@ -33,6 +33,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     if let Some(own) = &overview.metaserver_space {
         text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
     }
+    text.push_str(&super::namespaces::section(overview));
     text.push_str(&sidecars::table(overview));
     if let Some(certificates) = CertificateStatusReport::of(overview) {
         text.push_str(&certificates::table(&certificates));

@@ -18,6 +18,7 @@ use super::options::{ClientOptions, ConnectError};
 use super::start::draw;
 use crate::connect::addresses::EndpointResolver;
 use crate::connect::learned::{ClusterLimits, LearnedCluster};
+use crate::connect::logins::NamespaceLogins;
 use crate::connect::quic::{QuicOptions, QuicTransport};
 use crate::connect::transport::Events;
 
@@ -78,7 +79,14 @@ impl ClientBuilder {
         let is_brief = false;
         let learns_limits = false;
         let learned = LearnedCluster::default();
-        let quic = QuicOptions { resolver, is_brief, learns_limits, learned, features: FEATURES };
+        let quic = QuicOptions {
+            resolver,
+            is_brief,
+            learns_limits,
+            learned,
+            logins: NamespaceLogins::default(),
+            features: FEATURES,
+        };
         ClientBuilder { options, quic, paged_bytes_max: 0 }
     }
 
@@ -162,6 +170,13 @@ impl ClientBuilder {
     #[doc(hidden)]
     pub fn learning_with(mut self, other: &ClientBuilder) -> ClientBuilder {
         self.quic.learned = other.quic.learned.clone();
+        self
+    }
+
+    /// Presents these passwords of namespaces on every connection.
+    #[doc(hidden)]
+    pub fn with_logins(mut self, logins: NamespaceLogins) -> ClientBuilder {
+        self.quic.logins = logins;
         self
     }
 

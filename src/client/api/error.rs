@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Refusal, Rejection};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
@@ -334,8 +336,8 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
              cluster.toml, unless the client is revoked",
         ),
         Refusal::QuotaExceeded => f.write_str(
-            "storage quota exceeded; delete keys, or ask an administrator to raise this client's \
-             `stored` quota under [access] in cluster.toml",
+            "storage quota exceeded; delete keys, or ask an administrator to raise the size of the \
+             namespace, or this client's `stored` quota under [access] in cluster.toml",
         ),
         Refusal::PreviousWriteUnreplicated => f.write_str(
             "the previous write to the key is not replicated yet (see `on_pending` in \
@@ -390,6 +392,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
 /// Describes an operation and its key for an error message. Long keys are truncated.
 pub(crate) fn describe(verb: &str, key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
+    let key = if Keyspace::of(key) == Keyspace::Shared { key } else { Database::split(key).1 };
     if key.len() <= SHOWN_BYTES_MAX {
         return format!("{verb} {}", text::in_quotes(key));
     }

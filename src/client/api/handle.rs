@@ -190,7 +190,7 @@ impl Client {
         self.send_request(ClusterRequest::Ping, ClusterRequestRoute::Worker(worker), timeout)
     }
 
-    fn send_request(
+    pub(crate) fn send_request(
         &self,
         request: ClusterRequest,
         route: ClusterRequestRoute,

@@ -11,6 +11,7 @@ pub(crate) mod error;
 pub(crate) mod handle;
 pub(crate) mod lease;
 pub(crate) mod lock;
+mod namespaces;
 pub(crate) mod options;
 pub(crate) mod scan;
 pub(crate) mod snapshot;

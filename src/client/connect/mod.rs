@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod dialler;
 pub(crate) mod keepalive;
 pub(crate) mod learned;
+pub(crate) mod logins;
 pub(crate) mod pool;
 pub(crate) mod quic;
 pub(crate) mod redirects;

@@ -26,6 +26,7 @@ use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
 use tokio::task::{JoinHandle, spawn_local};
 
 use super::learned::{ClusterLimits, LearnedCluster};
+use super::logins::NamespaceLogins;
 use super::redirects::dial_active;
 use super::sockets::LocalEndpoints;
 use super::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
@@ -33,7 +34,9 @@ use crate::compat::{self, MetaRequest};
 use crate::connect::addresses::EndpointResolver;
 use crate::connect::dialler::SharedDialState;
 use crate::connect::keepalive::KeepaliveCounters;
-use crate::connect::request_ids::{FAILOVER_POLL_ID, METASERVERS_ID, PING_ID, SIZE_LIMITS_ID};
+use crate::connect::request_ids::{
+    FAILOVER_POLL_ID, LOGIN_ID, METASERVERS_ID, PING_ID, SIZE_LIMITS_ID,
+};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
 /// retried.
@@ -57,6 +60,7 @@ struct OpenLink {
     keepalive: Rc<KeepaliveCounters>,
     /// When the metaserver was last asked for the `LearnedCluster`. `None` for a server.
     learned_at: Cell<Option<Time>>,
+    logins_sent: Cell<usize>,
 }
 
 /// The send time of the oldest unanswered cluster request on each link.
@@ -71,6 +75,7 @@ pub(crate) struct QuicOptions {
     /// Follows the metaserver's size limits, because the application has not set any.
     pub(crate) learns_limits: bool,
     pub(crate) learned: LearnedCluster,
+    pub(crate) logins: NamespaceLogins,
     /// The features to announce in the handshake.
     pub(crate) features: u64,
 }
@@ -230,6 +235,7 @@ impl Transport for QuicTransport {
                         connection: connection.clone(),
                         keepalive: keepalive.clone(),
                         learned_at: Cell::new(is_metaserver.then(clock::now)),
+                        logins_sent: Cell::new(0),
                     };
                     insert(&mut links.borrow_mut(), link, open);
                     events.push(Event::Up { link, peer: from, bases });
@@ -289,9 +295,10 @@ impl Transport for QuicTransport {
 
     fn send_command(&mut self, link: LinkId, id: u64, request: &Request) -> Result<(), Refusal> {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, keepalive, .. }) = find(&links, link) else {
+        let Some(OpenLink { connection, keepalive, logins_sent, .. }) = find(&links, link) else {
             return Ok(());
         };
+        self.options.logins.present(connection, logins_sent);
         let refused =
             |refusal| QueuedTransportEvent::Reply { link, id, reply: Reply::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
@@ -339,9 +346,11 @@ impl Transport for QuicTransport {
 
     fn request(&mut self, link: LinkId, id: u64, request: &ClusterRequest) {
         let links = self.links.borrow();
-        let Some(OpenLink { connection, keepalive, learned_at }) = find(&links, link) else {
+        let Some(OpenLink { connection, keepalive, learned_at, logins_sent }) = find(&links, link)
+        else {
             return;
         };
+        self.options.logins.present(connection, logins_sent);
         if learned_at.get().is_some_and(|at| clock::now().since(at) >= LEARN_INTERVAL) {
             learned_at.set(Some(clock::now()));
             ask_metaserver(connection, &self.options);
@@ -466,7 +475,7 @@ impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let link = self.link;
         let id = frame.request;
-        if id == PING_ID {
+        if matches!(id, PING_ID | LOGIN_ID) {
             return Ok(());
         }
         if matches!(id, SIZE_LIMITS_ID | METASERVERS_ID) && frame.kind == Kind::ClusterAnswer {

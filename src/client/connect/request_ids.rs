@@ -3,6 +3,9 @@
 /// Queries for the view.
 pub(crate) const VIEW_QUERY_ID: u64 = 0;
 
+/// The passwords of namespaces. Their answers are ignored.
+pub(crate) const LOGIN_ID: u64 = u64::MAX - 4;
+
 /// Queries for the addresses of the metaservers.
 pub(crate) const METASERVERS_ID: u64 = u64::MAX - 3;
 

@@ -271,6 +271,7 @@ impl MetaServer {
             // The driver handles these.
             ToMeta::Credentials(_)
             | ToMeta::QuotaUsage(_)
+            | ToMeta::NamespaceSizes(_)
             | ToMeta::Transactions(_)
             | ToMeta::Activity(_)
             | ToMeta::SizeLimits { .. } => false,

@@ -105,6 +105,7 @@ impl MetaServer {
             | ClusterRequest::SizeLimits
             | ClusterRequest::Metaservers
             | ClusterRequest::Sidecar(_)
+            | ClusterRequest::Namespaces(_)
             | ClusterRequest::Scrub(_)
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
@@ -121,7 +122,7 @@ impl MetaServer {
 
             _ if self.stop.is_some() => refuse(ClusterRefusal::Stopping),
             ClusterRequest::Settings(request) => {
-                let answer = self.settings.on_request(cx, request);
+                let answer = self.settings.on_request(cx, request, &self.placement);
                 self.apply_changed_settings();
                 (answer, true)
             }

@@ -31,6 +31,7 @@ mod creation;
 mod dry_run;
 mod load;
 mod major;
+mod namespaces;
 mod offload;
 mod returns;
 mod scaling;

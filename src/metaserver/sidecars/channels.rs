@@ -37,9 +37,14 @@ mod tests {
         let caller = SidecarCaller { holder: holder.to_owned(), client: None };
         let report = Box::new(SidecarReport { host: format!("web-{id}"), ..Default::default() });
         let (id, profile) = (SidecarId(id), Box::default());
-        table.answer(Time(0), &caller, SidecarRequest::Report { id, report, profile });
+        table.answer(Time(0), &caller, SidecarRequest::Report { id, report, profile }, |_| false);
         if let Some(database) = database.map(|number| Database::ALL[number]) {
-            table.answer(Time(0), &caller, SidecarRequest::ChannelDatabase { id, database });
+            table.answer(
+                Time(0),
+                &caller,
+                SidecarRequest::ChannelDatabase { id, database },
+                |_| false,
+            );
         }
     }
 

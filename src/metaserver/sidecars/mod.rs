@@ -10,10 +10,11 @@ mod subscribers;
 use std::collections::BTreeMap;
 
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{
-    Access, ChannelMismatch, ClusterAnswer, ClusterRefusal, Grant, PROFILE_TEXT_BYTES_MAX,
-    Profiling, SidecarAnswer, SidecarId, SidecarProfile, SidecarReport, SidecarRequest,
-    SubscribersCursor, UnreachableServer, WorkerAddress,
+    Access, ChannelMismatch, ClusterAnswer, ClusterRefusal, Grant, NamespaceActivity,
+    PROFILE_TEXT_BYTES_MAX, Profiling, SidecarAnswer, SidecarId, SidecarProfile, SidecarReport,
+    SidecarRequest, SubscribersCursor, UnreachableServer, WorkerAddress,
 };
 use tandem_protocol::time::{Span, Time};
 
@@ -48,6 +49,7 @@ pub struct ReportedSidecar {
     pub report: SidecarReport,
     pub profile: SidecarProfile,
     unreachable: Vec<WorkerAddress>,
+    namespaces: Vec<(NamespacePrefix, NamespaceActivity)>,
     /// `None` until the sidecar has sent it, which 0.2.0 never does.
     channel_database: Option<Database>,
     reported_at: Time,
@@ -93,6 +95,18 @@ impl SidecarTable {
         }
     }
 
+    /// The sum over all sidecars that are not silent.
+    #[must_use]
+    pub fn namespace_activity(&self) -> BTreeMap<NamespacePrefix, NamespaceActivity> {
+        let mut sums = BTreeMap::<_, NamespaceActivity>::new();
+        let running = self.sidecars.values().filter(|sidecar| !sidecar.is_silent());
+        for &(prefix, activity) in running.flat_map(|sidecar| &sidecar.namespaces) {
+            let sum = sums.entry(prefix).or_default();
+            *sum = sum.plus(activity);
+        }
+        sums
+    }
+
     /// Makes the sidecars report their keys and slow commands until `end`.
     pub fn profile_until(&mut self, end: Time) {
         self.profiled_until = end;
@@ -132,15 +146,18 @@ impl SidecarTable {
         Some(caller.client.as_ref().and_then(|client| access.of(client)))
     }
 
-    /// Answers at once. The driver delays long polls, and issues the console's tokens itself.
+    /// Answers at once. The driver delays long polls, issues the console's tokens itself, and fills
+    /// in the sizes of namespaces.
     pub fn answer(
         &mut self,
         now: Time,
         caller: &SidecarCaller,
         request: SidecarRequest,
+        is_logged_in: impl Fn(NamespacePrefix) -> bool + Copy,
     ) -> ClusterAnswer {
         let Some(grant) = self.grant_of(caller) else { return BUSY };
         let holder = caller.holder.clone();
+        let is_readable = |count: &_| subscribers::is_readable(count, grant.as_ref(), is_logged_in);
         let is_warming_up = now < *self.first_request_at.get_or_insert(now) + WARM_UP;
         let answer = match request {
             SidecarRequest::Report { id, report, profile } => {
@@ -153,7 +170,7 @@ impl SidecarTable {
                 SidecarAnswer::Reported { registration, client, grant, profiling }
             }
             SidecarRequest::Subscribers { id, mut counts } => {
-                counts.retain(|count| subscribers::is_readable(count, grant.as_ref()));
+                counts.retain(is_readable);
                 if let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) {
                     self.subscribers.update(&mut sidecar.subscribers, counts);
                 }
@@ -167,7 +184,7 @@ impl SidecarTable {
             }
             SidecarRequest::AwaitSubscribers { id, after } => {
                 let own = self.sidecars.get(&(holder, id)).map(|sidecar| &sidecar.subscribers);
-                self.subscribers.changes(after, own, grant.as_ref())
+                self.subscribers.changes(after, own, is_readable)
             }
             SidecarRequest::Leave { id } => {
                 if let Some(mut sidecar) = self.sidecars.remove(&(holder, id)) {
@@ -186,6 +203,14 @@ impl SidecarTable {
                     sidecar.channel_database = Some(database);
                 }
                 return ClusterAnswer::Noted;
+            }
+            SidecarRequest::Namespaces { id, mut activity } => {
+                let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) else { return BUSY };
+                let Some(registration) = sidecar.registration else { return BUSY };
+                activity.retain(|(prefix, _)| is_logged_in(*prefix));
+                let sizes = activity.iter().map(|(prefix, _)| (*prefix, 0)).collect();
+                sidecar.namespaces = activity;
+                SidecarAnswer::Namespaces { registration, sizes }
             }
             SidecarRequest::ConsoleToken => return BUSY,
         };
@@ -223,12 +248,13 @@ impl SidecarTable {
             self.last_registration
         });
         let channel_database = known.as_ref().and_then(|sidecar| sidecar.channel_database);
-        let (subscribers, unreachable) =
-            known.map(|sidecar| (sidecar.subscribers, sidecar.unreachable)).unwrap_or_default();
+        let (subscribers, unreachable, namespaces) =
+            known.map(|it| (it.subscribers, it.unreachable, it.namespaces)).unwrap_or_default();
         let sidecar = ReportedSidecar {
             report,
             profile,
             unreachable,
+            namespaces,
             channel_database,
             reported_at: now,
             registration: Some(registration),
@@ -298,7 +324,7 @@ mod tests {
         let mut refusals_at = |now| {
             cursors.map(|after| {
                 let request = SidecarRequest::AwaitSubscribers { id: SidecarId(1), after };
-                table.answer(now, &caller, request) == BUSY
+                table.answer(now, &caller, request, |_| false) == BUSY
             })
         };
         assert_eq!(refusals_at(Time(0)), [false, false, true]);

@@ -47,7 +47,7 @@ mod tests {
 
     fn send(table: &mut SidecarTable, request: SidecarRequest) {
         let caller = SidecarCaller { holder: "app".to_owned(), client: None };
-        table.answer(Time(0), &caller, request);
+        table.answer(Time(0), &caller, request, |_| false);
     }
 
     fn report_all(table: &mut SidecarTable) {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::glob;
+use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
 use tandem_protocol::message::{
     Grant, SidecarAnswer, SubscriberCount, SubscribersCursor, SubscriptionKind,
 };
@@ -46,7 +47,14 @@ fn bytes_of((_, name): &Name) -> usize {
 }
 
 /// A channel has the permissions of the key with its name, and a pattern those of its prefix.
-pub fn is_readable(count: &SubscriberCount, grant: Option<&Grant>) -> bool {
+pub fn is_readable(
+    count: &SubscriberCount,
+    grant: Option<&Grant>,
+    is_logged_in: impl Fn(NamespacePrefix) -> bool,
+) -> bool {
+    if let Keyspace::Namespace(prefix) = Keyspace::of(&count.name) {
+        return is_logged_in(prefix);
+    }
     grant.is_none_or(|grant| match count.kind {
         SubscriptionKind::Pattern => grant.reads(&glob::prefix(&count.name)),
         SubscriptionKind::Channel | SubscriptionKind::ShardChannel => grant.reads(&count.name),
@@ -130,7 +138,7 @@ impl SubscriberTable {
         &self,
         after: SubscribersCursor,
         own: Option<&OwnSubscribers>,
-        grant: Option<&Grant>,
+        is_readable: impl Fn(&SubscriberCount) -> bool,
     ) -> SidecarAnswer {
         let start = if after.generation == self.cursor.generation { after.version } else { 0 };
         let mut counts = Vec::new();
@@ -140,7 +148,7 @@ impl SubscriberTable {
             let own = own.and_then(|own| own.0.get(name)).copied().unwrap_or(0);
             let count = self.totals[name].0 - u64::from(own);
             let count = SubscriberCount { kind: name.0, name: name.1.clone(), count };
-            counts.extend(is_readable(&count, grant).then_some(count));
+            counts.extend(is_readable(&count).then_some(count));
             bytes += bytes_of(name);
             if bytes >= PAGE_BYTES_MAX {
                 through.version = version;
@@ -171,7 +179,7 @@ mod tests {
             table.update(&mut own, (start..start + 6_000).map(|name| count(name, 2)).collect());
             while cursor != table.cursor() {
                 let SidecarAnswer::Subscribers { counts, through } =
-                    table.changes(cursor, None, None)
+                    table.changes(cursor, None, |_| true)
                 else {
                     panic!("another answer");
                 };

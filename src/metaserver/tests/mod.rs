@@ -20,6 +20,7 @@ mod generations;
 mod losses;
 mod membership;
 mod missing_server;
+mod namespaces;
 mod offload;
 mod raise;
 mod registration;

@@ -75,7 +75,8 @@ pub fn run(
     let cut_over = || {
         let session = context.session();
         check_intact(context, &session, options)?;
-        let lock = block_on(session.try_lock(IMPORT_LOCK_KEY, "cutover", LOCK_TTL))?;
+        let name = context.keyspace.qualify(&IMPORT_LOCK_KEY.into());
+        let lock = block_on(session.try_lock(name, "cutover", LOCK_TTL))?;
         let busy = "another cutover is running, or was killed in the last 5 s";
         let mut lock = lock.ok_or_else(|| BackupError::unavailable(busy))?;
         block_on(lock.auto_renew())?;
@@ -147,8 +148,8 @@ impl<'a> Cutover<'a> {
     }
 
     fn run(&mut self) -> Result<CutoverOutcome, BackupError> {
-        let found =
-            block_on(FollowCheckpoint::read(&self.session)).map_err(BackupError::unavailable)?;
+        let found = block_on(FollowCheckpoint::read(&self.session, self.context.keyspace))
+            .map_err(BackupError::unavailable)?;
         let found = match found {
             Some(FollowCheckpoint { phase: FollowPhase::CutOver(record), .. }) => {
                 self.check_stopped(&record).map_err(unchanged)?;
@@ -187,7 +188,13 @@ impl<'a> Cutover<'a> {
             self.check_may_continue()?;
             // Only the pause stops new stale keys.
             let lag_max = self.options.pause_max / 2;
-            match catch_up(&self.session, &mut self.shards, StaleKeys::Earlier, lag_max) {
+            match catch_up(
+                &self.session,
+                self.context.keyspace,
+                &mut self.shards,
+                StaleKeys::Earlier,
+                lag_max,
+            ) {
                 Err(error)
                     if error.kind() == io::ErrorKind::TimedOut
                         && elapsed(started) < self.context.timeout =>
@@ -221,7 +228,10 @@ impl<'a> Cutover<'a> {
         match FunctionLibraries::of_source(&mut self.shards)? {
             Ok(source) if source.is_empty() => {}
             Ok(source) => {
-                let own = FunctionLibraries::of_cluster(&self.session.with_timeout(timeout))?;
+                let own = FunctionLibraries::of_cluster(
+                    &self.session.with_timeout(timeout),
+                    self.context.keyspace,
+                )?;
                 let missing = source.missing_in(&own).into_iter();
                 differences.extend(missing.map(|it| format!("{it} (copy it with FUNCTION LOAD)")));
             }
@@ -241,7 +251,14 @@ impl<'a> Cutover<'a> {
             node.set_timeout(left())?;
             node.pause(pause_max + PAUSE_MARGIN)?;
         }
-        let scope = catch_up(&self.session, &mut self.shards, StaleKeys::All, left())?.scope;
+        let scope = catch_up(
+            &self.session,
+            self.context.keyspace,
+            &mut self.shards,
+            StaleKeys::All,
+            left(),
+        )?
+        .scope;
         self.check_may_continue()?;
         for node in &mut self.nodes {
             node.set_timeout(left())?;
@@ -264,7 +281,13 @@ impl<'a> Cutover<'a> {
         loop {
             // After an error, the checkpoint shows whether the import has ended.
             let time = if unknown.is_some() { left().max(PAUSE_MARGIN) } else { left() };
-            let checkpoint = catch_up(&self.session, &mut self.shards, StaleKeys::All, time);
+            let checkpoint = catch_up(
+                &self.session,
+                self.context.keyspace,
+                &mut self.shards,
+                StaleKeys::All,
+                time,
+            );
             let checkpoint = checkpoint.map_err(|error| unknown.take().unwrap_or(error))?;
             match checkpoint.phase {
                 FollowPhase::CutOver(_) => return Ok(differences),

@@ -6,6 +6,7 @@ use tandem_backup::remote::RedisServer;
 use tandem_backup::remote::url::RedisUrl;
 use tandem_backup::{BackupContext, BackupError};
 use tandem_client::{Session, block_on};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_redis::follow::{FollowCheckpoint, FollowPhase};
 
 use super::servers::{self, SourceNode};
@@ -31,12 +32,13 @@ pub fn undo(context: &BackupContext, server: &RedisServer) -> Result<(), BackupE
     let mut urls = primaries.clone();
     urls.extend(replicas.iter().map(|replica| replica.url().clone()));
 
-    let recorded = mark_reopened(&session, &source, &urls).unwrap_or_else(|cause| {
-        context.frontend.warn(&format!(
-            "cannot update the record of the cutover ({cause}); repeat this command later"
-        ));
-        RecordedCutover::default()
-    });
+    let recorded =
+        mark_reopened(&session, context.keyspace, &source, &urls).unwrap_or_else(|cause| {
+            context.frontend.warn(&format!(
+                "cannot update the record of the cutover ({cause}); repeat this command later"
+            ));
+            RecordedCutover::default()
+        });
     // A server that is disconnected now is listed only in the record, and may have saved its fence.
     let unlisted = Vec::from_iter(recorded.servers.iter().filter(|url| !urls.contains(url)));
     urls.extend(unlisted.into_iter().cloned());
@@ -104,13 +106,14 @@ fn reopen(node: &mut SourceNode, recorded: &RecordedCutover) -> io::Result<()> {
 /// `urls` are the servers that the source has now.
 fn mark_reopened(
     session: &Session,
+    keyspace: Keyspace,
     source: &Source,
     urls: &[RedisUrl],
 ) -> Result<RecordedCutover, String> {
-    let Some(found) = block_on(FollowCheckpoint::read(session))? else {
+    let Some(found) = block_on(FollowCheckpoint::read(session, keyspace))? else {
         return Ok(RecordedCutover::default());
     };
-    let has_same_url = found.scope.source == source.scope().source;
+    let has_same_url = found.scope.source == source.scope(keyspace).source;
     let (FollowPhase::CutOver(record) | FollowPhase::Reopened(record)) = &found.phase else {
         return Ok(RecordedCutover { is_following: has_same_url, ..Default::default() });
     };

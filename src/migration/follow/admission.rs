@@ -6,8 +6,6 @@ use std::io;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::text::counted;
 use tandem_backup::{BackupContext, BackupError};
-use tandem_client::block_on;
-use tandem_protocol::database::IMPORT_CHECKPOINT_KEY;
 use tandem_redis::follow::{FollowCheckpoint, FollowPhase};
 
 use super::head_of;
@@ -29,7 +27,7 @@ pub fn decide(
     found: Option<&FollowCheckpoint>,
     replaces: bool,
 ) -> Result<FollowStart, BackupError> {
-    let scope = source.scope();
+    let scope = source.scope(context.keyspace);
     let refuse = |cause: String| Err(BackupError::refused(cause));
     match found {
         Some(found)
@@ -52,22 +50,24 @@ pub fn decide(
             }
             let other = &found.scope.source;
             return refuse(format!(
-                "the cluster has an unfinished import of {other}, which only --replace discards"
+                "{} has an unfinished import of {other}, which only --replace discards",
+                context.describe_keyspace()
             ));
         }
         None => {}
     }
-    let counted_keys = block_on(context.session().engine().count_keys_in(scope.database))?;
-    let has_record = found.is_some() && scope.has_database_of(IMPORT_CHECKPOINT_KEY);
+    let counted_keys = context.count_keys(scope.database)?;
+    let has_record = found.is_some() && scope.has_database_of(&scope.checkpoint_key());
     let keys = match counted_keys.saturating_sub(has_record.into()) {
         0 => return Ok(FollowStart::FromSnapshot),
         keys => counted(keys, "key"),
     };
+    let target = context.describe_keyspace();
     let place = scope.database.map_or(String::new(), |database| format!(" in database {database}"));
     refuse(match found {
-        None => format!("the cluster has {keys}{place}, which only --replace deletes"),
+        None => format!("{target} has {keys}{place}, which only --replace deletes"),
         Some(_) => format!(
-            "the cluster has {keys}{place}, which applications may have written since a cutover; \
+            "{target} has {keys}{place}, which applications may have written since a cutover; \
              to delete them, first delete the key tandem:import of database 15, and use --replace"
         ),
     })

@@ -234,7 +234,7 @@ impl Follower<'_> {
     fn take_over(&mut self, start: FollowStart) -> Result<Option<StreamApplier>, Interruption> {
         let FollowTask { context, import, replaces, .. } = *self.task;
         loop {
-            let found = self.block_on(FollowCheckpoint::read(&context.session()));
+            let found = self.block_on(FollowCheckpoint::read(&context.session(), context.keyspace));
             let found =
                 found.map_err(|cause| Interruption::Refused(BackupError::unavailable(cause)))?;
             let decided = admission::decide(context, &mut self.source, found.as_ref(), replaces);
@@ -245,7 +245,7 @@ impl Follower<'_> {
             }
             let warnings = self.warnings.clone();
             let options = FollowOptions {
-                scope: self.source.scope(),
+                scope: self.source.scope(context.keyspace),
                 timeout: context.timeout,
                 skips_unsupported: import.skips_unsupported,
                 warn: Box::new(move |message| warnings.warn(message)),

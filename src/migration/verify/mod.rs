@@ -89,14 +89,14 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
     let verify = || {
         let mut source = Source::new(server, context.timeout);
         let session = context.session();
-        let checkpoint =
-            block_on(FollowCheckpoint::read(&session)).map_err(BackupError::unavailable)?;
+        let checkpoint = block_on(FollowCheckpoint::read(&session, context.keyspace))
+            .map_err(BackupError::unavailable)?;
         let mut shards = source.clients()?;
         let mut verifier = Verifier {
             databases: shards[0].count_databases()?,
             context,
             session,
-            scope: source.scope(),
+            scope: source.scope(context.keyspace),
             shards,
             is_followed: checkpoint.is_some_and(|found| !found.phase.has_ended()),
             suspects: BTreeMap::new(),
@@ -119,7 +119,13 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
 impl Verifier<'_> {
     fn catch_up(&mut self) -> io::Result<()> {
         if self.is_followed {
-            catch_up(&self.session, &mut self.shards, StaleKeys::Earlier, self.context.timeout)?;
+            catch_up(
+                &self.session,
+                self.scope.keyspace,
+                &mut self.shards,
+                StaleKeys::Earlier,
+                self.context.timeout,
+            )?;
         }
         Ok(())
     }
@@ -129,7 +135,7 @@ impl Verifier<'_> {
         let mut found = FunctionLibraries::of_source(&mut self.shards)?;
         for _ in 0..WATCHED_ATTEMPTS {
             self.catch_up()?;
-            let own = FunctionLibraries::of_cluster(&self.session)?;
+            let own = FunctionLibraries::of_cluster(&self.session, self.scope.keyspace)?;
             let differences = match &found {
                 Ok(source) if self.scope.database.is_some() => source.missing_in(&own),
                 Ok(source) => [source.missing_in(&own), source.extra_in(&own)].concat(),
@@ -151,7 +157,7 @@ impl Verifier<'_> {
     fn scan_source(&mut self, shard: usize) -> Result<(), VerifyError> {
         for number in InfoReport::read(&mut self.shards[shard].connection, "keyspace")?.databases()
         {
-            let Some(database) = Database::new(number) else {
+            let Some(database) = self.scope.keyspace.numbered(number) else {
                 if self.scope.database.is_none() {
                     self.add_difference(format!(
                         "database {number} has keys, and Tandem has no such database"
@@ -180,7 +186,12 @@ impl Verifier<'_> {
 
     /// Finds the keys that the source lacks.
     fn scan_tandem(&mut self) -> Result<(), VerifyError> {
-        let prefix = self.scope.database.unwrap_or_default().key_prefix(&Bytes::new());
+        let prefix = self
+            .scope
+            .database
+            .as_ref()
+            .map_or(self.scope.keyspace.prefix(), Database::prefix)
+            .to_vec();
         let mut scan = self.session.scan_keys(prefix, ScanOptions::default());
         let mut keys = Vec::new();
         loop {

@@ -12,8 +12,10 @@ use super::{
     Update,
 };
 use crate::database::Database;
+use crate::keyspace::Keyspace;
 use crate::placement::Partitioner;
 use crate::row::LeaseId;
+use crate::system::keyspace_of_row;
 use crate::types::{Key, KeySet, Position, Revision, Value, Written};
 
 /// An operation on one key set.
@@ -458,6 +460,17 @@ impl Command {
             KeyFootprint::Batch(batch) => batch.keys().any(predicate),
             KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => false,
         }
+    }
+
+    /// Returns the keyspace of all keys that the command addresses, or `None` if they have several.
+    #[must_use]
+    #[inline]
+    pub fn keyspace(&self) -> Option<Keyspace> {
+        if let KeyFootprint::Range { prefix, .. } = self.footprint() {
+            return Some(keyspace_of_row(prefix));
+        }
+        let first = self.key().map_or(Keyspace::Shared, |key| Keyspace::of(key));
+        (!self.any_key(|key| Keyspace::of(key) != first)).then_some(first)
     }
 
     /// Returns the value that a put or a compare-and-swap may store.

@@ -9,6 +9,7 @@ use super::{
     Access, CertificateValidity, KeyRules, KeySetLoad, StoredKeySetReport, WorkerStateReport,
 };
 use super::{ActivityReport, ProcessLocation, ProcessReport, TransactionReport};
+use crate::keyspace::NamespacePrefix;
 use crate::majority::VotersVersion;
 use crate::settings::VersionedSettings;
 use crate::space::{DataSize, SpaceUsage};
@@ -288,6 +289,9 @@ pub enum ToMeta {
         set: KeySet,
         is_running: bool,
     },
+    /// The size of each namespace in the key sets that this worker leads (rule 84). It replaces the
+    /// earlier report. Requires `FEATURE_NAMESPACES`.
+    NamespaceSizes(Vec<(NamespacePrefix, super::NamespaceSize)>),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
@@ -528,4 +532,6 @@ pub enum ToServer {
     Voters(VotersVersion),
     /// An administrator's request. Requires `FEATURE_SCRUB`.
     Scrub(super::ScrubRequest),
+    /// The namespaces that have reached their size (rule 84). Requires `FEATURE_NAMESPACES`.
+    FullNamespaces(std::collections::BTreeSet<NamespacePrefix>),
 }

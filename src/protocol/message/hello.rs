@@ -86,6 +86,9 @@ pub const FEATURE_BOUNDED_WAITS: u64 = 1 << 53;
 /// A metaserver that accepts `SidecarRequest::ChannelDatabase` (rule 73).
 pub const FEATURE_CHANNEL_DATABASES: u64 = 1 << 54;
 
+/// A server or a metaserver that serves namespaces; a client whose backups include them (rule 84).
+pub const FEATURE_NAMESPACES: u64 = 1 << 55;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_REPAIR
@@ -98,7 +101,8 @@ pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_OBSTACLES
     | FEATURE_DISCOVERY
     | FEATURE_BOUNDED_WAITS
-    | FEATURE_CHANNEL_DATABASES;
+    | FEATURE_CHANNEL_DATABASES
+    | FEATURE_NAMESPACES;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

@@ -114,6 +114,8 @@ pub enum ClusterRequest {
     /// Repeats an accepted command, unless it has been cancelled since (rule 19). Administrators
     /// only. Requires `FEATURE_OBSTACLES`.
     Progress(super::LongCommand),
+    /// Requires `FEATURE_NAMESPACES`.
+    Namespaces(super::NamespaceRequest),
 }
 
 /// A change that overrides the `[cluster]` section of `cluster.toml`.
@@ -145,7 +147,9 @@ impl ClusterRequest {
     #[must_use]
     pub fn target(&self) -> ClusterRequestTarget {
         match *self {
-            ClusterRequest::View | ClusterRequest::Ping => ClusterRequestTarget::Any,
+            ClusterRequest::View | ClusterRequest::Ping | ClusterRequest::Namespaces(_) => {
+                ClusterRequestTarget::Any
+            }
             ClusterRequest::AwaitFailover { .. } => ClusterRequestTarget::Server,
             ClusterRequest::Lifetimes { set } | ClusterRequest::Fate { set, .. } => {
                 ClusterRequestTarget::Primary(set)
@@ -183,6 +187,7 @@ impl ClusterRequest {
             | ClusterRequest::SizeLimits
             | ClusterRequest::Metaservers
             | ClusterRequest::Sidecar(_)
+            | ClusterRequest::Namespaces(_)
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::AwaitFailover { .. }
@@ -274,6 +279,7 @@ pub enum ClusterAnswer {
     Sidecar(Box<super::SidecarAnswer>),
     /// Each is `HOST:PORT`. Empty if the metaserver has no standby.
     Metaservers(Vec<String>),
+    Namespaces(Box<super::NamespaceAnswer>),
 }
 
 /// The replication status of a write that was acknowledged by the primary only.

@@ -29,6 +29,7 @@ mod location;
 mod long_command;
 mod meta;
 mod metaservers;
+mod namespaces;
 mod obstacles;
 mod outcome;
 mod overview;
@@ -73,9 +74,9 @@ pub use format::{FormatBlocker, FormatStatus};
 pub use hello::{
     FEATURE_AUTOMATIC_FORMAT, FEATURE_BOUNDED_WAITS, FEATURE_CHANNEL_DATABASES, FEATURE_COMMANDS,
     FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
-    FEATURE_KEY_RULES, FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS,
-    FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FEATURES, FEATURES_OF_0_2_0, Hello,
-    HelloAck, LinkPurpose,
+    FEATURE_KEY_RULES, FEATURE_LARGE_TRANSACTIONS, FEATURE_NAMESPACES, FEATURE_OBSTACLES,
+    FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FEATURES,
+    FEATURES_OF_0_2_0, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -89,6 +90,10 @@ pub use meta::{
     ReplicationChange, SetLoss, ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
+pub use namespaces::{
+    NamespaceActivity, NamespaceAnswer, NamespacePassword, NamespaceRequest, NamespaceSize,
+    NamespaceStatus,
+};
 pub use obstacles::{BlockedKeySets, Obstacle};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};
 pub use overview::{Overview, UnknownSection};

@@ -130,6 +130,8 @@ sections! {
     /// The servers that are up, and that sidecars cannot reach.
     62 "unreachable_servers" unreachable_servers: Vec<super::UnreachableServer>,
     63 "channel_mismatches" channel_mismatches: Vec<super::ChannelMismatch>,
+    /// Sorted by name.
+    64 "namespaces" namespaces: Vec<super::NamespaceStatus>,
 }
 
 /// A section that the reader could not get.

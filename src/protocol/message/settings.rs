@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{CertificateId, RevokedCertificate};
-use crate::settings::{ClusterSettings, VersionedSettings};
+use crate::settings::{ClusterSettings, NamespaceChange, VersionedSettings};
 use crate::types::ServerId;
 
 /// Each request is idempotent, and is answered with `ClusterAnswer::Settings` once its change is
@@ -21,6 +21,8 @@ pub enum SettingsRequest {
         id: CertificateId,
         details: RevokedCertificate,
     },
+    /// Creates, changes or deletes a namespace (rule 84). Requires `FEATURE_NAMESPACES`.
+    Namespace(NamespaceChange),
 }
 
 /// The current settings.

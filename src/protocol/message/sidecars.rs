@@ -8,8 +8,10 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateValidity, Grant, bounded};
+use super::{CertificateValidity, Grant, NamespaceActivity, bounded};
 use crate::database::Database;
+use crate::keyspace::NamespacePrefix;
+use crate::settings::Namespaces;
 use crate::time::Span;
 use crate::types::{Key, ServerId};
 
@@ -66,6 +68,13 @@ pub enum SidecarRequest {
         id: SidecarId,
         database: Database,
     },
+    /// The namespaces that have connections or commands. It replaces the earlier list. Requires
+    /// `FEATURE_NAMESPACES`.
+    Namespaces {
+        id: SidecarId,
+        #[serde(deserialize_with = "bounded::list::<_, _, { Namespaces::COUNT_MAX }>")]
+        activity: Vec<(NamespacePrefix, NamespaceActivity)>,
+    },
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -86,6 +95,12 @@ pub enum SidecarAnswer {
     ConsoleToken {
         token: String,
         lifetime: Span,
+    },
+    Namespaces {
+        /// As in `Reported`.
+        registration: u64,
+        /// The bytes of each reported namespace.
+        sizes: Vec<(NamespacePrefix, u64)>,
     },
 }
 

@@ -1,12 +1,14 @@
 //! `[[cache]]`: the keys that may be evicted (rule 71).
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use serde::{Deserialize, Serialize};
 
 use crate::database::{Database, is_functions_key, is_import_key};
+use crate::keyspace::{Keyspace, NAMESPACES_END};
 use crate::placement::Partitioner;
-use crate::system::is_reserved;
+use crate::system::{SYSTEM_END, is_reserved};
 use crate::types::{Key, KeySet};
 
 /// The caches, by the prefix of their stored keys. A cache is in one database.
@@ -47,7 +49,14 @@ impl CacheRules {
         let database = Database::split(key).0;
         let contains =
             |prefix: &Key| key.starts_with(prefix) && Database::split(prefix).0 == database;
-        let (prefix, rule) = self.0.iter().rev().find(|(prefix, _)| contains(prefix))?;
+        // There may be thousands of namespaces, whose caches are whole databases.
+        let (prefix, rule) = if database.keyspace() == Keyspace::Shared {
+            let below = self.0.range::<[u8], _>((Unbounded, Excluded(SYSTEM_END)));
+            let above = self.0.range::<[u8], _>((Included(NAMESPACES_END), Unbounded));
+            below.chain(above).rfind(|(prefix, _)| contains(prefix))?
+        } else {
+            self.0.get_key_value(database.prefix())?
+        };
         let is_internal = is_reserved(key) || is_import_key(key) || is_functions_key(key);
         let is_exception = rule.except.iter().any(|except| key.starts_with(except));
         (!is_internal && !is_exception).then_some(prefix)

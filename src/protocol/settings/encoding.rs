@@ -1,14 +1,16 @@
-//! The stored and transmitted form of `ClusterSettings`.
+//! The stored and transmitted form of the settings.
 //!
 //! Without caches it is the form of version 0.1.2, whose list of prefixes had only `[[keys]]`.
+//! Without namespaces, version 0.2.0 can read it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{CacheRule, ClusterSettings, ElasticSettings};
-use crate::message::{Access, OnPending};
-use crate::types::{Key, ServerId};
+use super::{CacheRule, ClusterSettings, ElasticSettings, Namespaces, VersionedSettings};
+use crate::message::{Access, OnPending, Revocations};
+use crate::row::FormatVersion;
+use crate::types::{ClusterId, Key, ServerId};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct EncodedSettings {
@@ -26,6 +28,52 @@ enum PrefixRule {
     AckPrimary(OnPending),
     /// Needs format 3.
     Cache(CacheRule),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct EncodedVersion {
+    cluster: ClusterId,
+    version: u64,
+    settings: ClusterSettings,
+    revocations: Revocations,
+    format: EncodedFormat,
+}
+
+/// Append-only. A version that does not know namespaces cannot decode the last variant, and so does
+/// not open data that it would misread.
+#[derive(Serialize, Deserialize)]
+enum EncodedFormat {
+    V1,
+    V2,
+    V3,
+    V3WithNamespaces(Namespaces),
+}
+
+impl From<VersionedSettings> for EncodedVersion {
+    fn from(current: VersionedSettings) -> EncodedVersion {
+        let VersionedSettings { cluster, version, settings, revocations, format, namespaces } =
+            current;
+        let format = match format {
+            FormatVersion::V1 => EncodedFormat::V1,
+            FormatVersion::V2 => EncodedFormat::V2,
+            FormatVersion::V3 if namespaces.is_unused() => EncodedFormat::V3,
+            FormatVersion::V3 => EncodedFormat::V3WithNamespaces(namespaces),
+        };
+        EncodedVersion { cluster, version, settings, revocations, format }
+    }
+}
+
+impl From<EncodedVersion> for VersionedSettings {
+    fn from(encoded: EncodedVersion) -> VersionedSettings {
+        let EncodedVersion { cluster, version, settings, revocations, format } = encoded;
+        let (format, namespaces) = match format {
+            EncodedFormat::V1 => (FormatVersion::V1, Namespaces::default()),
+            EncodedFormat::V2 => (FormatVersion::V2, Namespaces::default()),
+            EncodedFormat::V3 => (FormatVersion::V3, Namespaces::default()),
+            EncodedFormat::V3WithNamespaces(namespaces) => (FormatVersion::V3, namespaces),
+        };
+        VersionedSettings { cluster, version, settings, revocations, format, namespaces }
+    }
 }
 
 impl From<ClusterSettings> for EncodedSettings {

@@ -9,7 +9,9 @@ mod caches;
 mod elastic;
 mod encoding;
 mod entries;
+mod logins;
 mod merge;
+mod namespaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,6 +23,10 @@ pub use cache::SettingsCache;
 pub use caches::{CacheRule, CacheRules, EvictionRequest};
 pub use elastic::{ElasticSettings, Scaling};
 pub use entries::SettingsDiff;
+pub use logins::{ConnectionLogins, NamespaceDirectory};
+pub use namespaces::{
+    Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces, PasswordHash,
+};
 
 use super::message::{Access, KeyRules, OnPending, Revocations};
 use super::row::FormatVersion;
@@ -84,6 +90,7 @@ impl ClusterSettings {
 
 /// One version of a cluster's settings.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+#[serde(from = "encoding::EncodedVersion", into = "encoding::EncodedVersion")]
 pub struct VersionedSettings {
     pub cluster: ClusterId,
     /// Increases with every change. Version 0 is *provisional*: it comes from a file, and the
@@ -93,6 +100,8 @@ pub struct VersionedSettings {
     pub revocations: Revocations,
     /// Never decreases (rule 35).
     pub format: FormatVersion,
+    /// No file changes them (rule 84). They need format 3.
+    pub namespaces: Namespaces,
 }
 
 impl VersionedSettings {
@@ -103,15 +112,24 @@ impl VersionedSettings {
         let mut revocations = self.revocations.clone();
         revocations.removed.extend(self.settings.identities.iter().cloned());
         revocations.removed.retain(|it| !settings.identities.contains(it));
-        VersionedSettings { settings, revocations, ..*self }
+        VersionedSettings { settings, revocations, namespaces: self.namespaces.clone(), ..*self }
     }
 
     /// Adds the parts of `other` that only grow, and so must survive a fork: the revoked
-    /// certificates and the format. Returns whether that changed anything.
+    /// certificates, the format and the namespaces. Returns whether that changed anything.
     pub fn absorb(&mut self, other: &VersionedSettings) -> bool {
         let is_raised = self.format < other.format;
         self.format = self.format.max(other.format);
-        self.revocations.merge(&other.revocations) || is_raised
+        let has_namespaces = self.namespaces.merge(&other.namespaces);
+        self.revocations.merge(&other.revocations) || is_raised || has_namespaces
+    }
+
+    /// `[[cache]]`, and the cache databases of the namespaces.
+    #[must_use]
+    pub fn cache_rules(&self) -> CacheRules {
+        let mut caches = self.settings.caches.clone();
+        caches.0.extend(self.namespaces.cache_rules());
+        caches
     }
 
     /// Checks the limits that a valid file satisfies, but that a merge or a request may exceed.
@@ -152,6 +170,7 @@ pub enum SettingsError {
     TooLarge,
     TooManyCaches,
     CachesNeedFormat3,
+    Namespace(NamespaceError),
 }
 
 impl fmt::Display for SettingsError {
@@ -177,6 +196,7 @@ impl fmt::Display for SettingsError {
             SettingsError::CachesNeedFormat3 => {
                 f.write_str("[[cache]] needs format 3; run `tandem admin finalize-format`")
             }
+            SettingsError::Namespace(error) => error.fmt(f),
             SettingsError::TooLarge => {
                 write!(f, "the settings would be larger than {} MiB", BYTES_MAX >> 20)
             }

@@ -18,7 +18,7 @@ mod resident;
 pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
 pub use notifications::{
     MessageAssembler, NOTIFICATION_PREFIX, NotificationKind, decode_key_events, is_notification,
-    key_events_row, message_part, remove_notifications,
+    key_events_row, keyspace_of_row, message_part, remove_notifications,
 };
 pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
@@ -26,8 +26,8 @@ pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRo
 use crate::database::{Database, is_functions_key};
 use crate::keyspace::NamespacePrefix;
 
-/// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57)
-/// and for functions (rule 72).
+/// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57),
+/// for functions (rule 72), and in a namespace (rule 83).
 pub const RESERVED_PREFIX: &[u8] = b"\0tandem{";
 
 /// The prefix of all system rows, and of the keys of namespaces (rule 83).
@@ -41,7 +41,11 @@ pub const SYSTEM_END: &[u8] = b"\0tandem{\0\xff";
 pub fn is_reserved(key: &[u8]) -> bool {
     key.first() == Some(&0)
         && key.starts_with(RESERVED_PREFIX)
-        && (key.starts_with(SYSTEM_PREFIX) || !Database::is_numbered(key) && !is_functions_key(key))
+        && !is_functions_key(key)
+        && match NamespacePrefix::split(key) {
+            Some((_, rest)) => rest.first().is_none_or(|database| *database >= Database::COUNT),
+            None => !Database::is_numbered(key),
+        }
 }
 
 #[must_use]

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Intent, ResidentKey};
 use crate::collections::KeyEvent;
+use crate::keyspace::Keyspace;
 use crate::row::{RowChange, ValueKind};
 use crate::types::{Key, Value};
 
@@ -16,7 +17,7 @@ pub const NOTIFICATION_PREFIX: &[u8] = b"\0tandem{\0\xf0";
 
 const MESSAGE_PART_BYTES_MAX: usize = 256 << 10;
 
-/// The namespace of a notification. Append-only.
+/// The kind of a notification. Append-only.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum NotificationKind {
     /// A message of `PUBLISH`. The name is its channel.
@@ -25,11 +26,30 @@ pub enum NotificationKind {
     ShardMessage,
     /// The causes of a key's change in the same entry. The name is the key.
     KeyEvents,
+    /// Only in the prefix of a watch: both kinds of messages. The name is a namespace's prefix.
+    AllMessages,
+    /// Like `AllMessages`, and also the key events (rule 85).
+    AllEvents,
 }
 
 impl NotificationKind {
-    const ALL: [NotificationKind; 3] =
-        [NotificationKind::Message, NotificationKind::ShardMessage, NotificationKind::KeyEvents];
+    const ALL: [NotificationKind; 5] = [
+        NotificationKind::Message,
+        NotificationKind::ShardMessage,
+        NotificationKind::KeyEvents,
+        NotificationKind::AllMessages,
+        NotificationKind::AllEvents,
+    ];
+
+    /// Whether a watch of this kind gets the rows of the kind `row`.
+    #[must_use]
+    pub fn includes(self, row: NotificationKind) -> bool {
+        match self {
+            NotificationKind::AllEvents => true,
+            NotificationKind::AllMessages => row != NotificationKind::KeyEvents,
+            _ => self == row,
+        }
+    }
 
     #[must_use]
     pub fn of_message(is_sharded: bool) -> NotificationKind {
@@ -55,6 +75,13 @@ impl NotificationKind {
 #[inline]
 pub fn is_notification(key: &[u8]) -> bool {
     key.first() == Some(&0) && key.starts_with(NOTIFICATION_PREFIX)
+}
+
+/// The keyspace of a key or of a notification, or of a prefix of either.
+#[must_use]
+#[inline]
+pub fn keyspace_of_row(key: &[u8]) -> Keyspace {
+    Keyspace::of(NotificationKind::split(key).map_or(key, |(_, name)| name))
 }
 
 /// A message above `bytes_max` takes several rows, each of which starts with the message's length

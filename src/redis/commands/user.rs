@@ -1,13 +1,14 @@
 //! The state of one user on which the meaning of its commands depends. All threads share it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 use tandem_protocol::database::{Database, DatabaseNumber, functions_key};
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::Grant;
+use tandem_protocol::settings::NamespaceOptions;
 
 use super::scripts::UserScripts;
 use super::subscribers::SubscriberCounts;
@@ -23,6 +24,10 @@ pub struct UserState {
     own_functions_key: RwLock<Option<Bytes>>,
     configured_channel_database: Database,
     channel_database: AtomicU8,
+    /// `None` in the shared keyspace.
+    pub namespace: RwLock<Option<NamespaceOptions>>,
+    /// The size of the namespace, as the metaserver last reported it.
+    pub namespace_bytes: AtomicU64,
 }
 
 /// The permissions of a user. Servers enforce them; the sidecar only

@@ -1,9 +1,11 @@
-//! `AUTH`, which moves a connection to the `RespServer` of its user.
+//! `AUTH`, which moves a connection to the `RespServer` of its user or its namespace.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_client::Session;
+use tandem_protocol::message::NamespacePassword;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
 
@@ -14,41 +16,42 @@ use super::{RespConnection, executor_on};
 use crate::commands::syntax_error;
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
-use crate::state::users::DEFAULT_USER;
+use crate::state::shared::SharedSidecar;
+use crate::state::users::{DEFAULT_USER, SharedUser};
 
 impl RespConnection {
-    pub(super) fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+    pub(super) async fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         let shared = self.server.shared.clone();
         let (name, given) = match args {
-            [_] if !shared.options.needs_auth() => {
+            [password] => (None, password),
+            [name, password] => (Some(&name[..]), password),
+            _ => return Err(syntax_error()),
+        };
+        let found = match (configured_user(&shared, name, given), NamespacePassword::new(given)) {
+            (Some(user), _) => Some((user, None)),
+            (None, Some(password)) => {
+                let found = Box::pin(self.server.log_in(name, &password)).await?;
+                found.map(|(user, login)| (user, Some(login)))
+            }
+            _ if shared.options.needs_auth() => None,
+            _ if name.is_none() => {
                 return Err(RespReply::error(
                     "ERR AUTH <password> called without any password configured for the default \
                      user. Are you sure your configuration is correct?",
                 ));
             }
-            [password] => (Some(DEFAULT_USER), password),
-            [name, password] => (str::from_utf8(name).ok(), password),
-            _ => return Err(syntax_error()),
-        };
-        let user = match (name, &shared.options.password) {
-            (Some(DEFAULT_USER), Some(password)) => {
-                constant_time_eq(given, password).then(|| shared.default_user.clone())
-            }
-            (Some(DEFAULT_USER), None) => {
-                (!shared.options.has_users).then(|| shared.default_user.clone())
-            }
-            (name, _) => {
-                let found = name.and_then(|name| shared.users.read().get(name).cloned());
-                found.filter(|(_, accepts)| accepts(given)).map(|(user, _)| user)
+            _ => {
+                (name == Some(DEFAULT_USER.as_bytes())).then(|| (shared.default_user.clone(), None))
             }
         };
-        let user = user.ok_or_else(|| {
+        let (user, login) = found.ok_or_else(|| {
             RespReply::error("WRONGPASS invalid username-password pair or user is disabled.")
         })?;
         let server = self.server.for_user(&user);
         self.move_to(server.map_err(|cause| {
             RespReply::no_effect(format!("cannot connect as this user: {cause}"))
         })?);
+        self.socket.record.login.replace(login);
         self.socket.needs_auth = false;
         Ok(RespReply::OK)
     }
@@ -59,7 +62,11 @@ impl RespConnection {
             return;
         }
         let record = self.socket.record.clone();
-        self.database = server.cluster.user().keyspace().database(self.database.number());
+        record.login.take();
+        // A `SELECT` stays in effect, but `--resp-database` does not apply in a namespace.
+        let initial = server.cluster.options.database;
+        let is_selected = self.database != self.server.cluster.options.database;
+        self.database = if is_selected { initial.select(self.database.number()) } else { initial };
         self.subscriptions = Subscriptions::default();
         self.watched.abandon();
         self.awaited_keys = AwaitedKeys::default();
@@ -78,9 +85,26 @@ impl RespConnection {
         self.server.sessions.borrow_mut().push(std::mem::replace(&mut self.session, session));
         self.server.registry.move_to(&server.registry, &record);
         record.stats.replace(server.stats.clone());
-        self.socket.unanswered.move_to(server.clone());
-        self.socket.server = server.clone();
+        self.socket.move_to(&server);
         self.server = server;
+    }
+}
+
+/// The user of `--resp-password-file` or `--resp-users` with this password.
+fn configured_user(
+    shared: &SharedSidecar,
+    name: Option<&[u8]>,
+    given: &[u8],
+) -> Option<Arc<SharedUser>> {
+    match name.map_or(Ok(DEFAULT_USER), str::from_utf8).ok()? {
+        DEFAULT_USER => {
+            let password = shared.options.password.as_ref()?;
+            constant_time_eq(given, password).then(|| shared.default_user.clone())
+        }
+        name => {
+            let (user, accepts) = shared.users.read().get(name).cloned()?;
+            accepts(given).then_some(user)
+        }
     }
 }
 

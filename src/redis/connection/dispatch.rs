@@ -64,10 +64,11 @@ impl RespConnection {
             return;
         }
         if let Some(tracking) = &mut self.socket.tracking {
+            let number = self.socket.record.commands.get();
             match &self.multi {
-                None => tracking.on_commands(std::slice::from_ref(&call)),
+                None => tracking.on_commands(number, std::slice::from_ref(&call)),
                 Some(multi) if call.spec.has(CommandFlag::RunsTransaction) => {
-                    tracking.on_commands(multi.calls())
+                    tracking.on_commands(number, multi.calls())
                 }
                 Some(_) => {}
             }

@@ -18,7 +18,7 @@ const AHEAD_BYTES_MAX: usize = 64 << 20;
 
 /// The reading half of a connection.
 pub struct ConnectionReader {
-    server: Rc<RespServer>,
+    pub(super) server: Rc<RespServer>,
     reader: Box<dyn AsyncRead + Unpin>,
     parser: RequestParser,
     /// Data that was read ahead. Separate chunks keep the parser's buffer, which is copied, small.
@@ -113,7 +113,7 @@ impl ConnectionReader {
     }
 
     fn free_bytes(&self) -> usize {
-        self.server.shared.buffers.free_bytes()
+        self.server.user.buffers.free_bytes()
     }
 
     fn push_ahead(&mut self, count: usize, chunk: BytesMut) {

@@ -25,7 +25,7 @@ impl RespConnection {
     ) -> CommandResult {
         match command {
             LocalCommand::Acl => return acl::run(&self.server, &args[1..]),
-            LocalCommand::Auth => return self.auth(&args[1..]),
+            LocalCommand::Auth => return self.auth(&args[1..]).await,
             LocalCommand::Client => {
                 self.publish_activity();
                 return client_commands::run(&mut self.socket, &args[1..]).await;
@@ -36,7 +36,7 @@ impl RespConnection {
                 self.multi.take().ok_or_else(|| RespReply::error("ERR DISCARD without MULTI"))?;
                 self.watched = WatchedKeys::default();
             }
-            LocalCommand::Hello => return self.hello(&args[1..]),
+            LocalCommand::Hello => return self.hello(&args[1..]).await,
             LocalCommand::Info => return Ok(info::run(&self.server, &args[1..]).await),
             LocalCommand::Monitor => self.server.user.monitors.add(&self.socket.record.pushes),
             LocalCommand::Multi => self.multi = Some(MultiState::default()),
@@ -102,7 +102,7 @@ impl RespConnection {
         socket.needs_auth = self.server.cluster.options.needs_auth();
     }
 
-    fn hello(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+    async fn hello(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         let mut version = self.socket.version;
         let mut rest = args.iter();
         if let Some(arg) = rest.next() {
@@ -137,7 +137,7 @@ impl RespConnection {
             }
         }
         if let Some(login) = login {
-            self.auth(&login)?;
+            self.auth(&login).await?;
         }
         if self.socket.needs_auth {
             return Err(RespReply::error(

@@ -6,6 +6,8 @@
 use bytes::Bytes;
 use tandem_client::Only;
 use tandem_protocol::database::DatabaseNumber;
+use tandem_protocol::keyspace::Keyspace;
+use tandem_protocol::message::NamespacePassword;
 
 use super::RespConnection;
 use crate::commands::databases::database;
@@ -58,7 +60,12 @@ impl MultiState {
         // rights.
         let logs_in = spec.name == "auth"
             || spec.name == "hello" && args.iter().any(|arg| is_keyword(arg, "auth"));
-        if logs_in && server.shared.options.has_users {
+        let may_change_user = || {
+            server.shared.options.has_users
+                || server.user.keyspace() != Keyspace::Shared
+                || args.iter().any(|arg| NamespacePassword::new(arg).is_some())
+        };
+        if logs_in && may_change_user() {
             return Err(RespReply::error(
                 "ERR a transaction cannot change its user; send AUTH before MULTI",
             ));
@@ -73,10 +80,7 @@ impl MultiState {
                 "ERR a transaction can queue at most {bytes_max} bytes (--resp-transaction-size)"
             )));
         }
-        if !self
-            .reservation
-            .get_or_insert_with(|| server.shared.buffers.reserve())
-            .resize(self.bytes)
+        if !self.reservation.get_or_insert_with(|| server.user.buffers.reserve()).resize(self.bytes)
         {
             return Err(RespReply::no_effect(
                 "not queued: the sidecar's memory for commands and replies is full",
@@ -125,7 +129,7 @@ impl WatchedKeys {
     ) -> Result<(), RespReply> {
         let mean_bytes = names.iter().map(Bytes::len).sum::<usize>().div_ceil(names.len());
         self.bytes += (self.count() - count) * (mean_bytes + size_of::<(Bytes, Only)>());
-        let reservation = self.reservation.get_or_insert_with(|| server.shared.buffers.reserve());
+        let reservation = self.reservation.get_or_insert_with(|| server.user.buffers.reserve());
         if reservation.resize(self.bytes) {
             return Ok(());
         }

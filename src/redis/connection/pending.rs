@@ -69,6 +69,10 @@ impl UnansweredCommands {
         }
     }
 
+    pub fn count(&self) -> usize {
+        self.queue.len()
+    }
+
     /// Frees the queue once all commands have their replies.
     pub fn release(&mut self) {
         self.queue.clear();

@@ -23,6 +23,9 @@ impl RespConnection {
         {
             (Some(source), Ok(_)) => self.keeping_alive(offload(move || source())).await,
             (Some(_), Err(_)) => Err("another client is getting one".to_owned()),
+            (None, _) if self.server.cluster.user().namespace.read().is_some() => {
+                Err("use `tandem export --namespace NAME --rdb FILE`".to_owned())
+            }
             (None, _) => Err("this sidecar has no source for it".to_owned()),
         };
         match taken {

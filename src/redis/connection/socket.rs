@@ -63,7 +63,7 @@ impl ClientSocket {
             input: ConnectionReader::new(server.clone(), reader, needs_auth),
             output: ConnectionWriter::new(writer),
             unanswered: UnansweredCommands::new(server.clone(), record.clone()),
-            reservation: server.shared.buffers.reserve(),
+            reservation: server.user.buffers.reserve(),
             held_bytes: 0,
             server,
             record,
@@ -75,6 +75,14 @@ impl ClientSocket {
             polled_at: now,
             now,
         }
+    }
+
+    /// The connection has become another user's.
+    pub fn move_to(&mut self, server: &Rc<RespServer>) {
+        self.unanswered.move_to(server.clone());
+        (self.server, self.input.server) = (server.clone(), server.clone());
+        self.reservation = server.user.buffers.reserve();
+        self.update_reservation();
     }
 
     /// The connection's task runs again, after a wait for its client.
@@ -118,6 +126,16 @@ impl ClientSocket {
 
     /// Buffers a reply without waiting for the client, even above the buffer's limit.
     pub async fn buffer_reply(&mut self, reply: RespReply) {
+        if let Some(tracking) = &mut self.tracking
+            && tracking.is_ordered()
+        {
+            let answered = self.record.commands.get() - self.unanswered.count() as u64;
+            for push in Box::pin(tracking.preceding_invalidations(self.now, answered)).await {
+                if self.version == RespVersion::Resp3 {
+                    self.output.push(&push, self.version);
+                }
+            }
+        }
         match self.unanswered.on_reply(&reply, self.now) {
             true if has_many_elements(&reply) => {
                 Box::pin(self.output.push_large(reply, self.version)).await;
@@ -131,7 +149,7 @@ impl ClientSocket {
     /// false if the shared memory has no room for them.
     pub fn hold_results(&mut self, bytes: usize) -> bool {
         let is_large = bytes > EXEMPT_BYTES;
-        let fits = !(is_large && self.server.shared.buffers.is_overdrawn());
+        let fits = !(is_large && self.server.user.buffers.is_overdrawn());
         if is_large || self.held_bytes > 0 {
             self.held_bytes = if is_large { bytes } else { 0 };
             self.update_reservation();

@@ -132,7 +132,7 @@ impl Subscriptions {
         let Topic { kind, name } = prepared.topic.clone();
         let Subscriptions { by_name, inbox } = self;
         if !by_name[kind as usize].contains_key(&name) {
-            let buffers = &socket.server.shared.buffers;
+            let buffers = &socket.server.user.buffers;
             let new_inbox = || Rc::new(SubscriberInbox::new(socket.record.id, buffers.reserve()));
             let inbox = inbox.get_or_insert_with(new_inbox);
             let subscription = prepared.start(&socket.server.pubsub, inbox)?;

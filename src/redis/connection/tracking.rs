@@ -1,8 +1,10 @@
 //! `CLIENT TRACKING` and its related subcommands, and the names that a connection's commands read.
 
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use tandem_protocol::time::Time;
 
 use super::socket::ClientSocket;
 use crate::commands::{
@@ -10,7 +12,7 @@ use crate::commands::{
 };
 use crate::execution::runner::CommandResult;
 use crate::pubsub::{KeyTracker, PushMessage, TrackingTarget};
-use crate::resp::reply::RespReply;
+use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::RespServer;
 
 /// The limits on the prefixes of one connection.
@@ -38,6 +40,17 @@ pub struct ClientTracking {
     ignores_own_writes: bool,
     /// `CLIENT CACHING` applies to the next command or transaction.
     is_exception: bool,
+    /// Only in a namespace with one key set, and without a redirection.
+    order: Option<InvalidationOrder>,
+}
+
+/// Puts an invalidation before any reply that reflects a later write (rule 85).
+#[derive(Default)]
+struct InvalidationOrder {
+    /// The names in the commands without a reply, each with the number of its command.
+    in_use: VecDeque<(u64, Bytes)>,
+    /// The arrival time of the replies for which the tracker has caught up.
+    caught_up_for: Option<Time>,
 }
 
 #[derive(Default)]
@@ -55,8 +68,13 @@ fn error(message: &str) -> RespReply {
 }
 
 impl ClientTracking {
-    /// Is called before the commands run: one, or those of a transaction.
-    pub fn on_commands(&mut self, calls: &[CommandCall]) {
+    /// Is called before the commands run: one, or those of a transaction. `number` counts the
+    /// commands of the connection.
+    pub fn on_commands(&mut self, number: u64, calls: &[CommandCall]) {
+        if let Some(order) = &mut self.order {
+            let names = calls.iter().flat_map(CommandCall::key_names);
+            order.in_use.extend(names.map(|name| (number, name.clone())));
+        }
         if let [call] = calls
             && call.spec.has(CommandFlag::KeepsCachingChoice)
         {
@@ -84,6 +102,43 @@ impl ClientTracking {
                 table.on_read(self.id, name);
             }
         }
+    }
+
+    pub fn is_ordered(&self) -> bool {
+        self.order.is_some()
+    }
+
+    /// The invalidations to send before a reply that has arrived at `now`. Those of names that are
+    /// in use stay queued, because the client would otherwise cache an outdated reply.
+    pub async fn preceding_invalidations(&mut self, now: Time, answered: u64) -> Vec<RespReply> {
+        let Some(order) = &mut self.order else { return Vec::new() };
+        while order.in_use.pop_front_if(|(number, _)| *number <= answered).is_some() {}
+        if order.caught_up_for.replace(now) == Some(now) {
+            return Vec::new();
+        }
+        self.tracker.catch_up().await;
+        let in_use = BTreeSet::from_iter(order.in_use.iter().map(|(_, name)| name));
+        let (queue, mut due) = (&self.target.own, Vec::new());
+        for message in queue.take() {
+            match message {
+                PushMessage::Invalidate(names) => {
+                    let (held, free): (Vec<_>, _) =
+                        names.into_iter().partition(|it| in_use.contains(it));
+                    due.extend((!free.is_empty()).then_some(PushMessage::Invalidate(free)));
+                    if !held.is_empty() {
+                        queue.push(PushMessage::Invalidate(held));
+                    }
+                }
+                PushMessage::InvalidateAll => {
+                    if !in_use.is_empty() {
+                        queue.push(PushMessage::InvalidateAll);
+                    }
+                    due.push(PushMessage::InvalidateAll);
+                }
+                other => queue.push(other),
+            }
+        }
+        due.into_iter().filter_map(|it| it.into_reply(RespVersion::Resp3, false)).collect()
     }
 
     /// Clears the client's cache.
@@ -235,6 +290,9 @@ async fn enable(socket: &mut ClientSocket, options: TrackingOptions) -> Result<(
         Some(tracking) => tracking.tracker.clone(),
         None => server.pubsub.tracker().await?,
     };
+    let is_ordered = server.user.keyspace().key_set().is_some()
+        && redirect.is_none()
+        && socket.version == RespVersion::Resp3;
     let target = Rc::new(TrackingTarget { own: socket.record.pushes.clone(), redirect, prefixes });
     socket.tracking = None;
     tracker.table.add_connection(id, target.clone());
@@ -246,6 +304,7 @@ async fn enable(socket: &mut ClientSocket, options: TrackingOptions) -> Result<(
         mode,
         ignores_own_writes,
         is_exception: false,
+        order: is_ordered.then(InvalidationOrder::default),
     }));
     Ok(())
 }

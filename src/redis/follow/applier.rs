@@ -6,11 +6,11 @@ use bytes::Bytes;
 use tandem_client::{Action, Client, Only, Ttl, Update, When};
 use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::raw::{RawChunk, RawOperation};
-use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, is_import_key};
+use tandem_protocol::database::{Database, is_import_key};
 
 use super::FollowEnd;
 use super::batch::BatchPlanner;
-use super::checkpoint::{FollowCheckpoint, FollowPhase, JOURNAL_KEY, ShardPosition, message_of};
+use super::checkpoint::{FollowCheckpoint, FollowPhase, ShardPosition, message_of};
 use super::index::KeyIndex;
 use super::limit::BatchSize;
 use super::stream::{ReplicatedCommand, ReplicationStream, StreamUnit};
@@ -144,7 +144,7 @@ impl StreamApplier {
     pub async fn discard_positions(&mut self, snapshot: &[ShardPosition]) -> Result<(), FollowEnd> {
         self.writer.index = KeyIndex::default();
         let discard = |planner: &mut BatchPlanner<'_>| {
-            planner.add_operation(JOURNAL_KEY, KeyOp::Delete);
+            planner.add_operation(planner.scope.journal_key(), KeyOp::Delete);
             planner.batch.new_snapshot = Some(snapshot.to_vec());
         };
         self.writer.write(&FollowPhase::Loading, discard).await
@@ -155,7 +155,7 @@ impl StreamApplier {
     /// # Errors
     /// The import has ended.
     pub async fn delete_all(&mut self) -> Result<(), FollowEnd> {
-        let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
+        let key = self.writer.options.scope.keyspace.functions_key();
         if self.writer.options.scope.database.is_none() {
             let delete =
                 |planner: &mut BatchPlanner<'_>| planner.add_operation(key.clone(), KeyOp::Delete);

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update};
-use tandem_protocol::database::Database;
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::checkpoint::{FollowScope, ShardPosition, message_of};
@@ -93,7 +92,7 @@ impl BatchPlanner<'_> {
     /// Why Tandem cannot apply it.
     pub fn add_replicated(&mut self, command: &ReplicatedCommand) -> Result<(), String> {
         let spans_databases = ["copy", "move", "swapdb"].iter().any(|name| command.is(name));
-        let database = Database::new(command.database);
+        let database = self.scope.keyspace.numbered(command.database);
         let is_function = command.is("function");
         let is_foreign = |own| is_function || Some(own) != database && !spans_databases;
         if self.scope.database.is_some_and(is_foreign) {
@@ -214,7 +213,9 @@ impl BatchPlanner<'_> {
 
     /// The stored keys in a command that may be invalid or unknown.
     fn named_keys(&self, command: &ReplicatedCommand) -> Vec<Bytes> {
-        let Some(database) = Database::new(command.database) else { return Vec::new() };
+        let Some(database) = self.scope.keyspace.numbered(command.database) else {
+            return Vec::new();
+        };
         let mut keys = Vec::new();
         if let Some(spec) = find(&command.args[0]) {
             let call = CommandCall { spec, args: command.args.clone(), database };

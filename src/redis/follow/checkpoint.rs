@@ -10,13 +10,11 @@ use tandem_client::{Action, Only, Session, Ttl, Update};
 use tandem_protocol::database::{
     Database, IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, is_import_key,
 };
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Batch, Condition, Step};
 
 use crate::commands::errors::error_reply;
 use crate::resp::reply::RespReply;
-
-pub(super) const CHECKPOINT_KEY: Bytes = Bytes::from_static(IMPORT_CHECKPOINT_KEY);
-pub(super) const JOURNAL_KEY: Bytes = Bytes::from_static(IMPORT_JOURNAL_KEY);
 
 /// The first byte of the stored value (docs/formats.md). Version 2 appends `CheckpointDetails`.
 const VERSION_1: u8 = 1;
@@ -29,6 +27,9 @@ pub struct FollowScope {
     pub source: String,
     /// `None` selects all databases.
     pub database: Option<Database>,
+    /// It is not stored, because it is the keyspace of the checkpoint's key.
+    #[serde(skip)]
+    pub keyspace: Keyspace,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -100,10 +101,23 @@ pub struct StreamPosition {
     pub database: u64,
 }
 
+fn checkpoint_key(keyspace: Keyspace) -> Bytes {
+    keyspace.qualify(&Bytes::from_static(IMPORT_CHECKPOINT_KEY))
+}
+
 impl FollowScope {
     #[must_use]
+    pub fn checkpoint_key(&self) -> Bytes {
+        checkpoint_key(self.keyspace)
+    }
+
+    pub(super) fn journal_key(&self) -> Bytes {
+        self.keyspace.qualify(&Bytes::from_static(IMPORT_JOURNAL_KEY))
+    }
+
+    #[must_use]
     pub fn databases(&self) -> Vec<Database> {
-        self.database.map_or_else(|| Database::ALL.to_vec(), |database| vec![database])
+        self.database.map_or_else(|| self.keyspace.databases().to_vec(), |database| vec![database])
     }
 
     /// Whether a stored key is copied from the source.
@@ -128,8 +142,11 @@ impl FollowPhase {
 impl FollowCheckpoint {
     /// # Errors
     /// The cluster did not respond, or the key has another value than a checkpoint.
-    pub async fn read(session: &Session) -> Result<Option<FollowCheckpoint>, String> {
-        FollowCheckpoint::fetch(session).await.map_err(|error| message_of(&error))
+    pub async fn read(
+        session: &Session,
+        keyspace: Keyspace,
+    ) -> Result<Option<FollowCheckpoint>, String> {
+        FollowCheckpoint::fetch(session, keyspace).await.map_err(|error| message_of(&error))
     }
 
     /// Stores a phase that `has_ended`, unless the checkpoint has changed. Returns whether it has.
@@ -173,15 +190,22 @@ impl FollowCheckpoint {
         origins
     }
 
-    pub(super) async fn fetch(session: &Session) -> Result<Option<FollowCheckpoint>, RespReply> {
-        let read = session.get(CHECKPOINT_KEY).await.map_err(|error| error_reply(&error))?;
+    pub(super) async fn fetch(
+        session: &Session,
+        keyspace: Keyspace,
+    ) -> Result<Option<FollowCheckpoint>, RespReply> {
+        let read =
+            session.get(checkpoint_key(keyspace)).await.map_err(|error| error_reply(&error))?;
         let invalid = || {
             RespReply::error(
                 "ERR the key tandem:import in database 15 is not a checkpoint of this version; \
                  delete it, or use the version that wrote it",
             )
         };
-        read.item.map(|item| FollowCheckpoint::decode(&item.value).ok_or_else(invalid)).transpose()
+        let Some(item) = read.item else { return Ok(None) };
+        let mut found = FollowCheckpoint::decode(&item.value).ok_or_else(invalid)?;
+        found.scope.keyspace = keyspace;
+        Ok(Some(found))
     }
 
     pub(super) fn next(&self, phase: FollowPhase) -> FollowCheckpoint {
@@ -218,12 +242,13 @@ pub(super) async fn swap(
 ) -> Result<bool, RespReply> {
     let update =
         |key, action, value| Step::update(key, Update { only: Only::Always, action }, value);
-    let mut steps = vec![update(CHECKPOINT_KEY, Action::Put(Ttl::Endless), new.encode())];
+    let mut steps =
+        vec![update(new.scope.checkpoint_key(), Action::Put(Ttl::Endless), new.encode())];
     if new.phase.has_ended() {
-        steps.push(update(JOURNAL_KEY, Action::UNCONDITIONAL_DELETE, Bytes::new()));
+        steps.push(update(new.scope.journal_key(), Action::UNCONDITIONAL_DELETE, Bytes::new()));
     }
     let only = old.map_or(Only::Absent, |old| Only::Value(old.encode()));
-    let batch = Batch { conditions: vec![Condition::new(CHECKPOINT_KEY, only)], steps };
+    let batch = Batch { conditions: vec![Condition::new(new.scope.checkpoint_key(), only)], steps };
     let outcome =
         session.engine().execute_batch(batch).await.map_err(|error| error_reply(&error))?;
     Ok(matches!(outcome, BatchOutcome::Committed { .. }))

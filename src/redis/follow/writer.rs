@@ -2,7 +2,6 @@
 
 use std::num::NonZeroUsize;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,8 +16,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use super::FollowEnd;
 use super::batch::{BatchPlanner, FollowBatch};
 use super::checkpoint::{
-    CHECKPOINT_KEY, CheckpointDetails, FollowCheckpoint, FollowPhase, FollowScope, JOURNAL_KEY,
-    message_of, swap,
+    CheckpointDetails, FollowCheckpoint, FollowPhase, FollowScope, message_of, swap,
 };
 use super::index::{JournalWrite, KeyHash, KeyIndex, TrackedState};
 use super::limit::{BatchLimit, BatchSize};
@@ -30,6 +28,7 @@ use crate::commands::reply_format::ReplyFormat;
 use crate::commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 use crate::commands::time::{wall_ms, with_frozen_time};
 use crate::commands::transactional::Abort;
+use crate::commands::user::UserState;
 use crate::execution::alone::run_alone;
 use crate::execution::cluster::{ClusterAccess, SharedExecution};
 use crate::execution::keyspace::name_of;
@@ -104,11 +103,9 @@ impl CheckpointWriter {
         options: FollowOptions,
         found: Option<&FollowCheckpoint>,
     ) -> Result<CheckpointWriter, FollowEnd> {
-        let cluster = ClusterAccess::new(
-            SharedExecution::new(Arc::default()),
-            execution_options(options.timeout),
-            client,
-        );
+        let execution = execution_options(options.timeout).in_keyspace(options.scope.keyspace);
+        let shared = SharedExecution::new(UserState::new(execution.channel_database));
+        let cluster = ClusterAccess::new(shared, execution, client);
         let no_info = Rc::new(|_| Box::pin(async { RespReply::Null }) as _);
         let runner = CommandRunner::new(cluster.clone(), cluster.session.clone(), no_info);
         let continued = found.filter(|found| !found.phase.has_ended());
@@ -233,14 +230,25 @@ impl CheckpointWriter {
             next.stale_keys -= if_successful.len() as u64;
             if !journal.appended.is_empty() {
                 let appended = std::mem::take(&mut journal.appended);
-                batch.commands.push(self.runner.cluster.parse(&journal_call("RPUSH", appended)));
+                batch.commands.push(self.runner.cluster.parse(&journal_call(
+                    &self.options.scope,
+                    "RPUSH",
+                    appended,
+                )));
             }
             if journal.trimmed > 0 {
                 let range = vec![journal.trimmed.to_string().into(), "-1".into()];
-                batch.commands.push(self.runner.cluster.parse(&journal_call("LTRIM", range)));
+                batch.commands.push(self.runner.cluster.parse(&journal_call(
+                    &self.options.scope,
+                    "LTRIM",
+                    range,
+                )));
             }
-            let put =
-                KeyCommand::new(&CHECKPOINT_KEY, KeyOp::Put(next.encode(), None), ReplyFormat::Ok);
+            let put = KeyCommand::new(
+                &next.scope.checkpoint_key(),
+                KeyOp::Put(next.encode(), None),
+                ReplyFormat::Ok,
+            );
             batch.commands.push(ParsedCommand::SingleKey(put));
 
             let required = Vec::from_iter(batch.required.iter().cloned());
@@ -376,7 +384,12 @@ impl CheckpointWriter {
 
     /// Fails unless the stored checkpoint is still this importer's.
     pub async fn check_ownership(&mut self) -> Result<(), FollowEnd> {
-        match self.retry(async || FollowCheckpoint::fetch(self.session()).await).await? {
+        match self
+            .retry(async || {
+                FollowCheckpoint::fetch(self.session(), self.options.scope.keyspace).await
+            })
+            .await?
+        {
             Some(stored) if stored.phase.has_ended() => Err(FollowEnd::CutOver),
             Some(stored) if stored.owner == self.checkpoint.owner => {
                 self.checkpoint = stored;
@@ -427,7 +440,10 @@ impl CheckpointWriter {
             let exists =
                 batch.required.iter().map(|key| Condition::new(key.clone(), Only::Present));
             // This condition fences a replaced importer, and a late attempt of this one (rule 69).
-            let is_current = Condition::new(CHECKPOINT_KEY, Only::Value(self.checkpoint.encode()));
+            let is_current = Condition::new(
+                self.options.scope.checkpoint_key(),
+                Only::Value(self.checkpoint.encode()),
+            );
             let is_current = Some(is_current).filter(|_| !planted(Mutant::ImportUnfenced));
             let conditions = exists.chain(is_current).collect();
             match self.runner.execute_steps(&batch.commands, conditions).await {
@@ -449,17 +465,23 @@ impl CheckpointWriter {
         FollowBatch { commands, mut read_keys, required, .. }: FollowBatch,
     ) -> Result<Option<Vec<RespReply>>, RespReply> {
         let mut transaction = self.session().engine().begin_transaction();
-        read_keys.extend(required.iter().cloned().chain([CHECKPOINT_KEY, JOURNAL_KEY]));
+        let scope = &self.options.scope;
+        read_keys
+            .extend(required.iter().cloned().chain([scope.checkpoint_key(), scope.journal_key()]));
         read_keys.sort_unstable();
         read_keys.dedup();
         read_in_advance(&self.runner.cluster, read_keys, &mut transaction).await?;
-        let stored = transaction.get(CHECKPOINT_KEY).await.map_err(|error| error_reply(&error))?;
+        let stored =
+            transaction.get(scope.checkpoint_key()).await.map_err(|error| error_reply(&error))?;
         let mut exists =
             |key| matches!(transaction.try_step(&Step::stat(key)), Ok(StepResult::Stat(_)));
         if stored != Some(self.checkpoint.encode()) || !required.into_iter().all(&mut exists) {
             return Ok(None);
         }
-        let commands = commands.into_iter().map(|command| (command, Database::DEFAULT)).collect();
+        let commands = commands
+            .into_iter()
+            .map(|command| (command, self.runner.cluster.options.database))
+            .collect();
         let replies =
             match apply_all(&self.runner, commands, Unit::AllCommands, &mut transaction).await {
                 Ok(replies) => replies,
@@ -497,7 +519,7 @@ impl CheckpointWriter {
         for start in (0..).step_by(JOURNAL_READ_ELEMENTS) {
             let range = [start, start + JOURNAL_READ_ELEMENTS - 1].map(|it| it.to_string().into());
             let read = self.retry(async || {
-                let call = journal_call("LRANGE", range.to_vec());
+                let call = journal_call(&self.options.scope, "LRANGE", range.to_vec());
                 run_alone(&self.runner, &call, self.runner.cluster.parse(&call)).await
             });
             let elements = match read.await? {
@@ -515,9 +537,9 @@ impl CheckpointWriter {
     }
 }
 
-fn journal_call(name: &'static str, args: Vec<Bytes>) -> CommandCall {
-    let database = Database::split(&JOURNAL_KEY).0;
-    let key = name_of(&JOURNAL_KEY);
+fn journal_call(scope: &FollowScope, name: &'static str, args: Vec<Bytes>) -> CommandCall {
+    let journal = scope.journal_key();
+    let (database, key) = (Database::split(&journal).0, name_of(&journal));
     CommandCall::internal([vec![name.into(), key], args].concat(), database)
 }
 

@@ -43,7 +43,7 @@ pub fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> 
 /// A line of `ACL LIST`, without the hashes of passwords. A database is a selector, as in Valkey.
 fn describe(server: &RespServer, user: &SharedUser) -> String {
     let mut line = format!("user {} on", user.name);
-    if !server.shared.options.needs_auth() {
+    if !server.shared.options.needs_auth() && user.execution.user.namespace.read().is_none() {
         line += " nopass";
     }
     let Some(restriction) = user.execution.user.permissions() else {

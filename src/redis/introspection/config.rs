@@ -180,9 +180,10 @@ fn validate(
         };
         return Ok(ConfigChange::Tuning(name, value));
     }
+    let is_namespace = server.cluster.user().namespace.read().is_some();
     match name.as_str() {
         // All users share the listener.
-        KEEPALIVE if !server.shared.options.has_users => {
+        KEEPALIVE if !server.shared.options.has_users && !is_namespace => {
             number(0, KEEPALIVE_SECONDS_MAX).map(|it| ConfigChange::Keepalive(it as u32))
         }
         SLOWLOG_THRESHOLD => number(-1, i64::MAX).map(ConfigChange::SlowlogThreshold),
@@ -193,6 +194,9 @@ fn validate(
         NOTIFICATIONS => NotificationClasses::parse(value)
             .map(ConfigChange::Notifications)
             .ok_or_else(|| refuse("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),
+        "maxmemory" | "maxmemory-policy" if is_namespace && !is_keyword(value, current) => {
+            Err(refuse("use `tandem namespace set` with --size and --cache-databases"))
+        }
         "maxmemory" | "maxmemory-policy" if !is_keyword(value, current) => {
             Err(refuse("the servers limit the space; to evict keys, add [[cache]] to cluster.toml"))
         }

@@ -107,7 +107,10 @@ fn server(info: &mut InfoWriter) {
     info.field("process_id", std::process::id());
     info.field("run_id", format_args!("{:040x}", info.server.shared.run_id));
     info.field("tcp_port", info.server.shared.port.load(Relaxed));
-    info.field("default_database", info.server.shared.options.database);
+    info.field("default_database", info.server.cluster.options.database);
+    if info.server.cluster.user().namespace.read().is_some() {
+        info.field("namespace", &info.server.user.name);
+    }
     info.field("channel_database", info.server.cluster.user().channel_database());
     info.field("server_time_usec", clock::wall_clock().unix_timestamp_nanos() / 1_000);
     info.field("uptime_in_seconds", uptime);

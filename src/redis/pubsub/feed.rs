@@ -3,7 +3,7 @@
 //! A poll starts at the position of its first listener, and continues from each reply's position,
 //! so a failover loses and repeats nothing (rule 24). It ends at a reply that finds no listener.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -37,8 +37,18 @@ pub const PAGE_BYTES_MAX: u32 = 256 << 10;
 pub struct Feed {
     pub scope: FeedScope,
     listeners: RefCell<FeedListeners>,
+    /// In a namespace with one key set: a second poll, which includes the key events, delivers
+    /// everything after this revision.
+    key_events_after: Cell<Option<Revision>>,
     /// Has at most one element per key set.
     new_polls: mpsc::UnboundedSender<(KeySet, Position)>,
+}
+
+#[derive(Clone, Copy)]
+struct FeedPoll {
+    set: KeySet,
+    after: Position,
+    kind: NotificationKind,
 }
 
 /// One subscription of one connection.
@@ -55,6 +65,7 @@ type ListenersByName = HashMap<Bytes, BTreeMap<u64, Rc<FeedListener>>>;
 #[derive(Default)]
 struct FeedListeners {
     channels: ListenersByName,
+    shard_channels: ListenersByName,
     patterns: ListenersByName,
     by_set: BTreeMap<KeySet, PolledKeySet>,
 }
@@ -65,7 +76,7 @@ struct PolledKeySet {
     listeners: usize,
     has_poll: bool,
     /// The position of the latest reply.
-    reached: Option<Revision>,
+    reached: Option<Position>,
 }
 
 impl FeedListener {
@@ -81,26 +92,58 @@ impl FeedListener {
 
 impl FeedListeners {
     fn of_kind(&mut self, kind: SubscriptionKind) -> &mut ListenersByName {
-        if kind == SubscriptionKind::Pattern { &mut self.patterns } else { &mut self.channels }
+        match kind {
+            SubscriptionKind::Channel => &mut self.channels,
+            SubscriptionKind::ShardChannel => &mut self.shard_channels,
+            SubscriptionKind::Pattern => &mut self.patterns,
+        }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Rc<FeedListener>> {
+        let by_name = [&self.channels, &self.shard_channels, &self.patterns].into_iter();
+        by_name.flat_map(HashMap::values).flat_map(BTreeMap::values)
     }
 }
 
 impl Feed {
     pub fn spawn(pubsub: &Rc<PubSub>, scope: FeedScope) -> Rc<Feed> {
         let (new_polls, receiver) = mpsc::unbounded_channel();
-        let feed = Rc::new(Feed { scope, listeners: RefCell::default(), new_polls });
+        let feed = Rc::new(Feed {
+            scope,
+            listeners: RefCell::default(),
+            key_events_after: Cell::new(None),
+            new_polls,
+        });
         spawn_local(poll(pubsub.clone(), Rc::downgrade(&feed), receiver));
         feed
     }
 
     pub fn has_listeners(&self) -> bool {
-        let listeners = self.listeners.borrow();
-        !listeners.channels.is_empty() || !listeners.patterns.is_empty()
+        self.listeners.borrow().all().next().is_some()
+    }
+
+    pub fn has_key_events(&self) -> bool {
+        self.scope.has_key_events() || self.key_events_after.get().is_some()
+    }
+
+    /// Makes the feed of a namespace include the key events after `start`. They cost the primary
+    /// work for every write, so a feed has them only once a subscription needs them.
+    pub fn add_key_events(&self, (set, start): (KeySet, Position)) {
+        if self.has_key_events() {
+            return;
+        }
+        let mut listeners = self.listeners.borrow_mut();
+        let polled = listeners.by_set.entry(set).or_default();
+        let start = polled.reached.filter(|it| it.revision() > start.revision()).unwrap_or(start);
+        self.key_events_after.set(Some(start.revision()));
+        polled.has_poll = true;
+        // The task outlives the feed, except during a shutdown.
+        let _ = self.new_polls.send((set, start));
     }
 
     /// The messages of a key set have been delivered up to this revision.
     pub fn reached(&self, set: KeySet) -> Option<Revision> {
-        self.listeners.borrow().by_set.get(&set)?.reached
+        self.listeners.borrow().by_set.get(&set)?.reached.map(Position::revision)
     }
 
     pub fn listen(
@@ -142,11 +185,13 @@ impl Feed {
     fn on_reply(
         self: &Rc<Feed>,
         pubsub: &PubSub,
-        (set, after): (KeySet, Position),
+        FeedPoll { set, after, kind }: FeedPoll,
         result: Result<Reply, Error>,
     ) -> Option<Position> {
+        let end = self.key_events_after.get().filter(|_| kind != NotificationKind::AllEvents);
         let next = match result {
-            Ok(Reply::Events { position, events, .. }) => {
+            Ok(Reply::Events { position, mut events, .. }) => {
+                events.retain(|event| end.is_none_or(|end| event.revision <= end));
                 self.deliver_page(pubsub, set, &events);
                 Ok(position)
             }
@@ -162,15 +207,16 @@ impl Feed {
         };
         let mut listeners = self.listeners.borrow_mut();
         if let Err(error) = &next {
-            let by_name = listeners.channels.values().chain(listeners.patterns.values());
-            let affected =
-                by_name.flat_map(BTreeMap::values).filter(|it| it.start_in(set).is_some());
+            let affected = listeners.all().filter(|it| it.start_in(set).is_some());
             affected.for_each(|it| it.inbox.fail(error.clone()));
+        }
+        if let Some(end) = end {
+            return next.ok().filter(|position| position.revision() < end);
         }
         let polled = listeners.by_set.entry(set).or_default();
         let next = next.ok().filter(|_| polled.listeners > 0);
         polled.has_poll = next.is_some();
-        polled.reached = next.map(Position::revision);
+        polled.reached = next;
         if next.is_none() && listeners.by_set.values().all(|it| !it.has_poll) {
             drop(listeners);
             pubsub.retire(self);
@@ -182,23 +228,25 @@ impl Feed {
         let channel_database = pubsub.cluster.user().channel_database();
         for entry in events.chunk_by(|one, next| one.revision == next.revision) {
             let revision = entry[0].revision;
-            if self.scope.has_key_events() {
+            if self.has_key_events() {
                 let classes = *pubsub.shared.notification_classes.lock();
                 for (channel, message) in notifications(entry, classes) {
-                    self.deliver(set, revision, &channel, || Bytes::copy_from_slice(&message));
+                    let to = (NotificationKind::KeyEvents, &channel[..]);
+                    self.deliver(set, revision, to, || Bytes::copy_from_slice(&message));
                 }
-                continue;
             }
             for ChangeEvent { key, value, kind, .. } in entry {
-                let (Some((_, channel)), Some(value)) = (NotificationKind::split(key), value)
+                let (Some((row_kind, channel)), Some(value)) =
+                    (NotificationKind::split(key), value)
                 else {
                     continue;
                 };
                 let (database, name) = Database::split(channel);
-                if database != channel_database {
+                if database != channel_database || row_kind == NotificationKind::KeyEvents {
                     continue;
                 }
-                let channel = if database == Database::DEFAULT { channel } else { name };
+                let channel =
+                    (row_kind, if database == Database::DEFAULT { channel } else { name });
                 if *kind != ValueKind::MessagePart {
                     // A slice would keep the whole page in memory.
                     self.deliver(set, revision, channel, || Bytes::copy_from_slice(value));
@@ -218,12 +266,15 @@ impl Feed {
         &self,
         set: KeySet,
         revision: Revision,
-        channel: &[u8],
+        (kind, channel): (NotificationKind, &[u8]),
         message: impl Fn() -> Bytes,
     ) {
         let listeners = self.listeners.borrow();
-        let patterns = listeners.patterns.iter().filter(|it| glob::matches(it.0, channel));
-        let matching = listeners.channels.get(channel).into_iter().chain(patterns.map(|it| it.1));
+        let is_sharded = kind == NotificationKind::ShardMessage;
+        let channels = if is_sharded { &listeners.shard_channels } else { &listeners.channels };
+        let patterns =
+            listeners.patterns.iter().filter(|it| !is_sharded && glob::matches(it.0, channel));
+        let matching = channels.get(channel).into_iter().chain(patterns.map(|it| it.1));
         let mut copies = None;
         for listener in matching.flat_map(BTreeMap::values) {
             if listener.start_in(set).is_some_and(|start| start < revision) {
@@ -243,24 +294,34 @@ async fn poll(
 ) {
     let session = pubsub.cluster.session.engine().for_watch().with_timeout(POLL_TIMEOUT);
     let mut requests = session.engine().command_pipeline();
-    let mut positions = BTreeMap::new();
+    let mut polls = BTreeMap::new();
+    let mut started = Vec::new();
     let mut replies = Vec::new();
     let mut due = Vec::new();
     loop {
         tokio::select! {
             biased;
-            count = new_polls.recv_many(&mut due, usize::MAX) => if count == 0 { return },
+            count = new_polls.recv_many(&mut started, usize::MAX) => if count == 0 { return },
             () = requests.next_batch(&mut replies), if requests.in_flight() > 0 => {}
         }
         let Some(feed) = feed.upgrade() else { return };
+        due.extend(started.drain(..).map(|(set, after)| {
+            let is_second = feed.key_events_after.get().is_some_and(|it| it <= after.revision());
+            let kind = if is_second { NotificationKind::AllEvents } else { feed.scope.kind };
+            FeedPoll { set, after, kind }
+        }));
         for (tag, result) in replies.drain(..) {
-            let Some(polled @ (set, _)) = positions.remove(&tag) else { continue };
-            due.extend(feed.on_reply(&pubsub, polled, result).map(|next| (set, next)));
+            let Some(poll) = polls.remove(&tag) else { continue };
+            due.extend(
+                feed.on_reply(&pubsub, poll, result).map(|after| FeedPoll { after, ..poll }),
+            );
         }
-        for (set, after) in due.drain(..) {
-            let tag = u64::from(set.0);
-            let prefix = feed.scope.watched_prefix();
-            positions.insert(tag, (set, after));
+        for poll @ FeedPoll { set, after, kind } in due.drain(..) {
+            let tag = u64::from(set.0) | u64::from(kind != feed.scope.kind) << u16::BITS;
+            if polls.insert(tag, poll).is_some() {
+                continue;
+            }
+            let prefix = kind.row_key(&feed.scope.prefix);
             let command =
                 Command::Watch { set, prefix, after: Some(after), bytes_max: PAGE_BYTES_MAX };
             requests.submit(command, tag);

@@ -4,7 +4,7 @@
 //! A long poll is silent both if nothing changes and if its primary is cut off. So each key set's
 //! position is also read regularly. Whenever that leaves a doubt, all caches are invalidated.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,6 +32,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_millis(350);
 /// The watch of one thread. It ends when the last connection stops tracking.
 pub struct KeyTracker {
     pub table: Rc<TrackingTable>,
+    watches: Rc<RefCell<Rc<[KeySetWatch]>>>,
     task: JoinHandle<()>,
 }
 
@@ -54,7 +55,9 @@ impl KeyTracker {
         let table = Rc::new(TrackingTable::default());
         let cluster = cluster.clone();
         let mut restriction = cluster.user().restriction();
-        let mut watches = start_watches(&cluster, restriction.as_deref(), &table).await?;
+        let started = start_watches(&cluster, restriction.as_deref(), &table).await?;
+        let watches = Rc::new(RefCell::new(Rc::<[KeySetWatch]>::from(started)));
+        let current = watches.clone();
         table.restriction.replace(restriction.clone());
         let tracked = table.clone();
         let task = spawn_local(async move {
@@ -65,6 +68,7 @@ impl KeyTracker {
                     }
                 };
                 let running = async {
+                    let watches = current.borrow().clone();
                     join_all(watches.iter().map(KeySetWatch::run)).await;
                     std::future::pending().await
                 };
@@ -81,14 +85,20 @@ impl KeyTracker {
                         join(timeout(CHECK_TIMEOUT, starting), sleep(CHECK_INTERVAL)).await;
                     tracked.invalidate_all();
                     if let Ok(Ok(started)) = started {
-                        watches = started;
+                        current.replace(started.into());
                         tracked.restriction.replace(restriction.clone());
                         break;
                     }
                 }
             }
         });
-        Ok(Rc::new(KeyTracker { table, task }))
+        Ok(Rc::new(KeyTracker { table, watches, task }))
+    }
+
+    /// Waits until the changes that are already committed have been reported.
+    pub async fn catch_up(&self) {
+        let watches = self.watches.borrow().clone();
+        join_all(watches.iter().map(KeySetWatch::catch_up)).await;
     }
 }
 
@@ -183,6 +193,26 @@ impl KeySetWatch {
             let reached = self.reached.get();
             let is_behind = self.replies.get() > replies && reached.op < head.op;
             if is_behind || reached.epoch < head.epoch {
+                return;
+            }
+        }
+    }
+
+    /// Uses a read of the position as a barrier, as `check` does.
+    async fn catch_up(&self) {
+        let mut target = None;
+        loop {
+            let before = self.replies.get();
+            let Some((head, _)) = self.read_head().await else {
+                return self.table.invalidate_all();
+            };
+            // Both replies may have arrived together, and the poll has its own task.
+            tokio::task::yield_now().await;
+            let reached = self.reached.get();
+            if reached.epoch < head.epoch {
+                return self.table.invalidate_all();
+            }
+            if self.replies.get() == before || reached.op >= *target.get_or_insert(head.op) {
                 return;
             }
         }

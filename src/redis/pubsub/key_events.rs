@@ -102,7 +102,7 @@ pub fn notifications(
 fn events_by_key(entry: &[ChangeEvent]) -> Vec<(&[u8], Vec<KeyEvent>)> {
     let mut by_key = Vec::new();
     for ChangeEvent { key, value, .. } in entry {
-        if let Some((_, key)) = NotificationKind::split(key) {
+        if let Some((NotificationKind::KeyEvents, key)) = NotificationKind::split(key) {
             by_key.extend(value.as_deref().and_then(decode_key_events).map(|it| (key, it)));
         }
     }

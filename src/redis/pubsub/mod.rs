@@ -31,6 +31,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tandem_client::{Error, ErrorKind, Session};
 use tandem_protocol::message::Command;
+use tandem_protocol::system::NotificationKind;
 use tandem_protocol::types::{KeySet, Position};
 
 use crate::commands::errors::error_reply;
@@ -148,7 +149,10 @@ impl PreparedSubscription {
         let mut subscription =
             Subscription { pubsub: pubsub.clone(), topic, listeners: Vec::new(), bytes };
         for (scope, start) in starts {
-            let feed = pubsub.feed(scope)?;
+            let feed = pubsub.feed(scope.of_feed())?;
+            if let (NotificationKind::AllEvents, &[start]) = (scope.kind, &start[..]) {
+                feed.add_key_events(start);
+            }
             let listener = feed.listen(subscription.topic.clone(), inbox.clone(), start);
             subscription.listeners.push((feed, listener));
         }
@@ -236,6 +240,13 @@ async fn start_of(
     source: &TopicSource,
 ) -> Result<(FeedScope, Vec<(KeySet, Position)>), Error> {
     let start = positions(session, &source.scope, &source.sets).await?;
+    if source.scope.kind == NotificationKind::AllEvents {
+        // The earlier messages must precede those of the poll that includes key events.
+        let feed = pubsub.feeds.borrow().get(&source.scope.of_feed()).cloned();
+        if let Some(feed) = feed.filter(|feed| !feed.has_key_events()) {
+            catch_up_poll(session, &feed, source.sets[0]).await;
+        }
+    }
     if let Some(scope) = pubsub.covering_scope(&source.scope) {
         return Ok((scope, start));
     }
@@ -244,9 +255,10 @@ async fn start_of(
         return Ok((source.scope.clone(), start));
     }
     // The widest feed that `[access]` allows is shared by the most subscriptions.
-    let (mut denied_below, mut allowed) = (0, source.scope.prefix.len());
+    let widest = pubsub.cluster.user().keyspace().prefix().len();
+    let (mut denied_below, mut allowed) = (widest, source.scope.prefix.len());
     while denied_below < allowed {
-        let length = if denied_below == 0 { 0 } else { denied_below.midpoint(allowed) };
+        let length = if denied_below == widest { widest } else { denied_below.midpoint(allowed) };
         match positions(session, &source.scope.truncated(length), &source.sets[..1]).await {
             Ok(_) => allowed = length,
             Err(error) if is_denied(&error) => denied_below = length + 1,

@@ -38,7 +38,18 @@ pub struct TopicSource {
 impl FeedScope {
     #[must_use]
     pub fn has_key_events(&self) -> bool {
-        self.kind == NotificationKind::KeyEvents
+        self.kind.includes(NotificationKind::KeyEvents)
+    }
+
+    /// The scope of the feed that delivers this one. A namespace in one key set has only one feed,
+    /// so that its events stay in order (rule 85).
+    pub fn of_feed(&self) -> FeedScope {
+        match self.kind {
+            NotificationKind::AllEvents => {
+                FeedScope { kind: NotificationKind::AllMessages, ..self.clone() }
+            }
+            _ => self.clone(),
+        }
     }
 
     #[must_use]
@@ -61,6 +72,18 @@ impl FeedScope {
 impl Topic {
     #[must_use]
     pub(super) fn sources(&self, partitioner: Partitioner, channels: Database) -> Vec<TopicSource> {
+        let sources = self.narrowest_sources(partitioner, channels);
+        let keyspace = channels.keyspace();
+        let Some(set) = partitioner.sole_key_set(keyspace.prefix()) else { return sources };
+        let kind = match sources.iter().any(|source| source.scope.has_key_events()) {
+            true => NotificationKind::AllEvents,
+            false => NotificationKind::AllMessages,
+        };
+        let scope = FeedScope { kind, prefix: Key::copy_from_slice(keyspace.prefix()) };
+        vec![TopicSource { scope, sets: vec![set], is_optional: false }]
+    }
+
+    fn narrowest_sources(&self, partitioner: Partitioner, channels: Database) -> Vec<TopicSource> {
         let is_pattern = self.kind == SubscriptionKind::Pattern;
         let literal = if is_pattern { glob::prefix(&self.name).into() } else { self.name.clone() };
         let source = |kind, prefix: Key, is_whole_name: bool, is_optional| {

@@ -72,6 +72,7 @@ pub struct ClientRecord {
     pub pushes: Arc<PushQueue>,
     /// The counters of its current user.
     pub stats: RefCell<Rc<RefCell<SidecarStats>>>,
+    pub login: RefCell<Option<super::namespaces::NamespaceLogin>>,
     is_killed: Cell<bool>,
     /// The task that waits to read, and the task that waits to write.
     pub(super) reader: AtomicWaker,

@@ -7,6 +7,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -93,7 +94,14 @@ pub async fn current(server: &RespServer) -> ClusterUsage {
     let user = server.user.clone();
     let measure =
         async move |first: Rc<RespServer>| Some(refreshed(&first.for_user(&user).ok()?).await);
-    server.shared.threads.run(0, measure).await.flatten().unwrap_or_default()
+    let mut usage = server.shared.threads.run(0, measure).await.flatten().unwrap_or_default();
+    let state = server.cluster.user();
+    if let Some(options) = &*state.namespace.read() {
+        let (bytes, bytes_max) =
+            (state.namespace_bytes.load(Relaxed), options.bytes_max.unwrap_or(0));
+        usage.totals = ClusterTotals { bytes, peak_bytes: bytes, bytes_max, ..usage.totals };
+    }
+    usage
 }
 
 /// The number of writes of all threads.

@@ -4,6 +4,8 @@ pub mod clients;
 pub mod cluster_usage;
 mod drain;
 mod monitors;
+mod namespace_reports;
+pub mod namespaces;
 mod profile;
 pub mod reports;
 pub mod shared;
@@ -13,7 +15,7 @@ pub mod threads;
 pub mod tracked_stream;
 pub mod users;
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{OnceCell, RefCell, RefMut};
 use std::io;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
@@ -61,6 +63,8 @@ pub struct RespServer {
     /// The default user's server, which accepts the thread's connections and owns the `others`.
     default: Weak<RespServer>,
     others: RefCell<Vec<Rc<RespServer>>>,
+    /// Only in the default user's server: the client of all namespaces on this thread.
+    namespace_client: OnceCell<Client>,
     pub(crate) cluster: Rc<ClusterAccess>,
     pub(crate) pubsub: Rc<PubSub>,
     pub(crate) drain: Rc<DrainState>,
@@ -71,8 +75,9 @@ pub struct RespServer {
     usage: ClusterUsageCache,
     /// Sessions of closed connections, reused because servers keep a deduplication record for each.
     pub(crate) sessions: RefCell<Vec<Session>>,
-    buffer: RefCell<Box<[u8]>>,
-    spares: RefCell<Vec<SpareBuffers>>,
+    /// All users of the thread share these buffers.
+    buffer: Rc<RefCell<Box<[u8]>>>,
+    spares: Rc<RefCell<Vec<SpareBuffers>>>,
 }
 
 impl RespServer {
@@ -91,8 +96,12 @@ impl RespServer {
         default: Option<&Rc<RespServer>>,
     ) -> Rc<RespServer> {
         client.session().engine().share_memory(shared.working_memory.clone());
-        let cluster = ClusterAccess::new(user.execution.clone(), shared.options.clone(), client);
-        cluster.buffers.get_or_init(|| shared.buffers.clone());
+        let cluster = ClusterAccess::new(
+            user.execution.clone(),
+            shared.options.in_keyspace(user.keyspace()),
+            client,
+        );
+        cluster.buffers.get_or_init(|| user.buffers.clone());
         let observer = shared.latency_observers.get().map(|new_observer| new_observer());
         Rc::new_cyclic(|own| RespServer {
             pubsub: PubSub::new(cluster.clone(), user.pubsub.clone()),
@@ -100,6 +109,7 @@ impl RespServer {
             user,
             default: default.map_or_else(|| own.clone(), Rc::downgrade),
             others: RefCell::default(),
+            namespace_client: OnceCell::new(),
             cluster,
             drain: default.map(|server| server.drain.clone()).unwrap_or_default(),
             registry: ClientRegistry::default(),
@@ -107,8 +117,11 @@ impl RespServer {
             key_counters: RefCell::default(),
             usage: ClusterUsageCache::default(),
             sessions: RefCell::default(),
-            spares: RefCell::default(),
-            buffer: RefCell::new(vec![0; READ_BYTES].into()),
+            spares: default.map(|server| server.spares.clone()).unwrap_or_default(),
+            buffer: default.map_or_else(
+                || Rc::new(RefCell::new(vec![0; READ_BYTES].into())),
+                |server| server.buffer.clone(),
+            ),
         })
     }
 

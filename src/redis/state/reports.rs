@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
+use tandem_client::Client;
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{
@@ -25,16 +26,17 @@ use super::RespServer;
 use super::profile::Profiler;
 use super::shared::SharedSidecar;
 use super::users::{SharedUser, UserIdentity, UserPhase};
+use crate::commands::user::UserState;
 use crate::random::random_number;
 
 /// Also the longest that commands wait for the first report.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The pause after a failed poll, and between reports until the first one succeeds.
-const RETRY_INTERVAL: Span = Span::from_millis(500);
+pub(super) const RETRY_INTERVAL: Span = Span::from_millis(500);
 
 /// The pause between two exchanges of counts, in which further changes are batched.
-const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const EXCHANGE_PAUSE: Duration = Duration::from_millis(10);
 
 /// The size of the counts in one request, and of one count without its name.
 const COUNTS_BYTES_MAX: usize = 128 << 10;
@@ -92,6 +94,9 @@ impl SharedSidecar {
 
 async fn run(server: Rc<RespServer>) {
     let id = SidecarId(random_number());
+    if Arc::ptr_eq(&server.user, &server.shared.default_user) {
+        server.shared.report_id.get_or_init(|| id);
+    }
     let (previous, profiler) = ((clock::now(), 0, 0), Profiler::new(server.clone()));
     let mut reporter = Reporter {
         server: server.clone(),
@@ -108,17 +113,17 @@ async fn run(server: Rc<RespServer>) {
         () = server.user.until(UserPhase::Ending) => {}
         _ = join(reporter.run(), follow_subscribers(&server, id)) => {}
     }
-    ask(&server, SidecarRequest::Leave { id }, REQUEST_TIMEOUT).await;
+    ask(&server.cluster.client, SidecarRequest::Leave { id }, REQUEST_TIMEOUT).await;
     server.user.advance_to(UserPhase::Ended);
 }
 
 /// `None` if the metaserver refuses or does not answer.
-async fn ask(
-    server: &RespServer,
+pub(super) async fn ask(
+    client: &Client,
     request: SidecarRequest,
     timeout: Duration,
 ) -> Option<ClusterAnswer> {
-    let answer = server.cluster.client.request(ClusterRequest::Sidecar(request), timeout).await;
+    let answer = client.request(ClusterRequest::Sidecar(request), timeout).await;
     answer.ok().filter(|answer| !matches!(answer, ClusterAnswer::Refused(_)))
 }
 
@@ -154,8 +159,10 @@ impl Reporter {
         let report = Box::new(self.measure().await);
         let profile = Box::new(self.profiler.profile().await);
         let request = SidecarRequest::Report { id: self.id, report, profile };
-        let (user, answer) =
-            (self.server.cluster.user(), ask(&self.server, request, REQUEST_TIMEOUT).await);
+        let (user, answer) = (
+            self.server.cluster.user(),
+            ask(&self.server.cluster.client, request, REQUEST_TIMEOUT).await,
+        );
         let mut wanted = Profiling::Off;
         if let Some(ClusterAnswer::Sidecar(answer)) = answer
             && let SidecarAnswer::Reported { registration, client, grant, profiling } = *answer
@@ -244,33 +251,41 @@ impl Reporter {
 
     /// Returns false if there was nothing to send.
     async fn send_counts(&mut self) -> bool {
-        let user = self.server.cluster.user();
-        let (mut counts, mut bytes) = (Vec::new(), 0);
-        while bytes < COUNTS_BYTES_MAX
-            && let Some((kind, name, count)) = user.subscribers.pop_unreported()
-        {
-            bytes += COUNT_BYTES + name.len();
-            counts.push(SubscriberCount {
-                kind,
-                name: user.channel_database().key_prefix(&name),
-                count,
-            });
-        }
-        if counts.is_empty() {
-            return false;
-        }
-        let request = SidecarRequest::Subscribers { id: self.id, counts };
-        if ask(&self.server, request, REQUEST_TIMEOUT).await.is_none() {
-            // Remembering the ended subscriptions of a whole outage would take unbounded memory.
-            // The metaserver forgets all counts instead, and then gets the current ones.
-            user.subscribers.stop_reporting();
+        let (client, user) = (&self.server.cluster.client, self.server.cluster.user());
+        let is_accepted = send_counts(client, user, self.id).await;
+        if is_accepted == Some(false) {
             self.registration = None;
-            let leave = || SidecarRequest::Leave { id: self.id };
-            while ask(&self.server, leave(), REQUEST_TIMEOUT).await.is_none() {
-                sleep(REQUEST_TIMEOUT).await;
-            }
+            forget_counts(client, user, self.id).await;
         }
-        true
+        is_accepted.is_some()
+    }
+}
+
+/// Returns whether the metaserver has accepted the counts, or `None` if none has changed.
+pub(super) async fn send_counts(client: &Client, user: &UserState, id: SidecarId) -> Option<bool> {
+    let (mut counts, mut bytes) = (Vec::new(), 0);
+    while bytes < COUNTS_BYTES_MAX
+        && let Some((kind, name, count)) = user.subscribers.pop_unreported()
+    {
+        bytes += COUNT_BYTES + name.len();
+        counts.push(SubscriberCount {
+            kind,
+            name: user.channel_database().key_prefix(&name),
+            count,
+        });
+    }
+    if counts.is_empty() {
+        return None;
+    }
+    Some(ask(client, SidecarRequest::Subscribers { id, counts }, REQUEST_TIMEOUT).await.is_some())
+}
+
+/// Remembering the ended subscriptions of a whole outage would take unbounded memory. The
+/// metaserver forgets all counts instead, and gets the current ones after the next report.
+pub(super) async fn forget_counts(client: &Client, user: &UserState, id: SidecarId) {
+    user.subscribers.stop_reporting();
+    while ask(client, SidecarRequest::Leave { id }, REQUEST_TIMEOUT).await.is_none() {
+        sleep(REQUEST_TIMEOUT).await;
     }
 }
 
@@ -280,8 +295,12 @@ async fn follow_subscribers(server: &RespServer, id: SidecarId) {
     let mut database = user.channel_database();
     loop {
         let request = SidecarRequest::AwaitSubscribers { id, after };
-        let answer =
-            ask(server, request, Duration::from(SUBSCRIBER_POLL_TIME) + REQUEST_TIMEOUT).await;
+        let answer = ask(
+            &server.cluster.client,
+            request,
+            Duration::from(SUBSCRIBER_POLL_TIME) + REQUEST_TIMEOUT,
+        )
+        .await;
         let Some(ClusterAnswer::Sidecar(answer)) = answer else {
             sleep(RETRY_INTERVAL.into()).await;
             continue;

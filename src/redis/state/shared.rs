@@ -14,12 +14,13 @@ use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, RwLock};
 use tandem_client::engine::MemoryPool;
 use tandem_os::clock;
-use tandem_protocol::message::{UNREACHABLE_SERVERS_MAX, WorkerAddress};
+use tandem_protocol::message::{SidecarId, UNREACHABLE_SERVERS_MAX, WorkerAddress};
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
+use super::namespaces::NamespaceTable;
 use super::reports::SidecarLocation;
 use super::stats::CommandLatencyObserver;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
@@ -55,6 +56,10 @@ pub struct SharedSidecar {
     pub latency_observers: OnceLock<Box<dyn Fn() -> CommandLatencyObserver + Send + Sync>>,
     pub(crate) default_user: Arc<SharedUser>,
     pub(crate) users: RwLock<NamedUsers>,
+    /// Without it, no password of a namespace is accepted.
+    pub(super) namespaces: OnceLock<NamespaceTable>,
+    /// The ID in the default user's reports, under which the namespaces report too.
+    pub(super) report_id: OnceLock<SidecarId>,
     pub(super) location: OnceLock<SidecarLocation>,
     pub(crate) snapshot_permit: Semaphore,
     pub(crate) threads: SidecarThreads,
@@ -71,7 +76,7 @@ pub struct SharedSidecar {
     pub(crate) connection_permits: Arc<Semaphore>,
     /// Each TLS handshake in progress holds a permit.
     pub(crate) handshake_permits: Semaphore,
-    pub(crate) buffers: Arc<BufferBudget>,
+    pub(super) buffers: Arc<BufferBudget>,
     pub(crate) working_memory: Arc<MemoryPool>,
     pub(crate) is_draining: AtomicBool,
     http_reported_at: Mutex<Option<Time>>,
@@ -88,9 +93,12 @@ impl SharedSidecar {
     ) -> (Arc<SharedSidecar>, Vec<SidecarThreadInbox>) {
         let (threads, inboxes) = SidecarThreads::new(options.threads);
         let permits = options.clients_max.min(Semaphore::MAX_PERMITS);
+        let buffers = BufferBudget::new(options.transaction_bytes_max, options.reply_bytes_max);
         let shared = SharedSidecar {
             latency_observers: OnceLock::new(),
-            default_user: SharedUser::new(DEFAULT_USER, &options),
+            default_user: SharedUser::new(DEFAULT_USER, &options, buffers.clone()),
+            namespaces: OnceLock::new(),
+            report_id: OnceLock::new(),
             users: RwLock::default(),
             location: OnceLock::new(),
             snapshot_permit: Semaphore::new(1),
@@ -103,7 +111,7 @@ impl SharedSidecar {
             last_client_id: AtomicU64::new(0),
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
-            buffers: BufferBudget::new(options.transaction_bytes_max, options.reply_bytes_max),
+            buffers,
             working_memory: working_memory(&options),
             is_draining: AtomicBool::new(false),
             http_reported_at: Mutex::default(),

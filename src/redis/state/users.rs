@@ -1,4 +1,4 @@
-//! The users of a sidecar.
+//! The users of a sidecar. Each namespace is one too (`namespaces.rs`).
 //!
 //! ```text
 //!                 default user      shop           ...
@@ -17,6 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tandem_client::Client;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::CertificateValidity;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
@@ -28,6 +29,7 @@ use super::slowlog::Slowlog;
 use super::stats::CommandRate;
 use crate::commands::user::UserState;
 use crate::execution::cluster::SharedExecution;
+use crate::memory::BufferBudget;
 use crate::options::SidecarOptions;
 use crate::pubsub::SharedPubSub;
 
@@ -62,6 +64,9 @@ pub struct SharedUser {
     pub identity: OnceLock<UserIdentity>,
     pub execution: Arc<SharedExecution>,
     pub pubsub: Arc<SharedPubSub>,
+    pub buffers: Arc<BufferBudget>,
+    /// In a namespace, each connection holds a clone.
+    pub connections: Arc<()>,
     pub slowlog: Slowlog,
     pub monitors: Monitors,
     pub tuning: Mutex<TuningParameters>,
@@ -89,12 +94,18 @@ pub enum UserPhase {
 pub type NamedUsers = BTreeMap<String, (Arc<SharedUser>, PasswordCheck)>;
 
 impl SharedUser {
-    pub fn new(name: &str, options: &SidecarOptions) -> Arc<SharedUser> {
+    pub fn new(
+        name: &str,
+        options: &SidecarOptions,
+        buffers: Arc<BufferBudget>,
+    ) -> Arc<SharedUser> {
         Arc::new(SharedUser {
             name: name.to_owned(),
             identity: OnceLock::new(),
             execution: SharedExecution::new(UserState::new(options.channel_database)),
             pubsub: Arc::default(),
+            buffers,
+            connections: Arc::default(),
             slowlog: Slowlog::new(options.slowlog_threshold),
             monitors: Monitors::default(),
             tuning: Mutex::default(),
@@ -104,6 +115,10 @@ impl SharedUser {
             phase: Mutex::new(UserPhase::Starting),
             phase_changed: Notify::new(),
         })
+    }
+
+    pub fn keyspace(&self) -> Keyspace {
+        self.execution.user.keyspace()
     }
 
     pub fn advance_to(&self, phase: UserPhase) {
@@ -138,7 +153,7 @@ impl SharedSidecar {
             let kept =
                 removed.extract_if(name.clone()..=name.clone(), |_, (it, _)| is_same(it)).next();
             let user = kept.map(|(_, (user, _))| user).unwrap_or_else(|| {
-                let user = SharedUser::new(&name, &self.options);
+                let user = SharedUser::new(&name, &self.options, self.buffers.clone());
                 user.identity.get_or_init(|| identity);
                 user.is_starting.store(true, Relaxed);
                 added.push(user.clone());
@@ -181,7 +196,7 @@ impl RespServer {
         self.default.upgrade().expect("it outlives the connections of its thread")
     }
 
-    fn find_user(&self, user: &Arc<SharedUser>) -> Option<Rc<RespServer>> {
+    pub(super) fn find_user(&self, user: &Arc<SharedUser>) -> Option<Rc<RespServer>> {
         let default = self.default_server();
         let others = default.others.borrow();
         [&default].into_iter().chain(others.iter()).find(|it| Arc::ptr_eq(&it.user, user)).cloned()
@@ -192,8 +207,11 @@ impl RespServer {
         if let Some(server) = self.find_user(user) {
             return Ok(server);
         }
-        let identity = user.identity.get().filter(|_| *user.phase.lock() < UserPhase::Ending);
-        let client = (identity.ok_or("the user was removed")?.connect)()?;
+        let client = match user.identity.get() {
+            _ if *user.phase.lock() >= UserPhase::Ending => Err("the user was removed".to_owned()),
+            Some(identity) => (identity.connect)(),
+            None => self.namespace_client(),
+        }?;
         let default = self.default_server();
         let server = RespServer::of_user(self.shared.clone(), user.clone(), client, Some(&default));
         server.cluster.prefetch_partitioner();
@@ -201,10 +219,14 @@ impl RespServer {
         Ok(server)
     }
 
-    fn remove_user(&self, user: &Arc<SharedUser>) {
+    pub(super) fn remove_user(&self, user: &Arc<SharedUser>) {
         let Some(server) = self.find_user(user) else { return };
         self.others.borrow_mut().retain(|other| !Rc::ptr_eq(other, &server));
         server.registry.all().iter().for_each(|client| server.registry.kill(client));
+        // All namespaces share one client.
+        if user.keyspace() != Keyspace::Shared {
+            return;
+        }
         spawn_local(async move {
             // The running commands of its connections complete.
             tokio::time::sleep(2 * server.cluster.options.timeout).await;

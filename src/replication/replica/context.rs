@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, Reply, SizeLimits, ToMeta,
@@ -62,6 +63,7 @@ pub struct KeyValueRules {
     pub sizes: SizeLimits,
     pub key_rules: KeyRules,
     pub caches: CacheRules,
+    pub deleted_namespaces: BTreeSet<NamespacePrefix>,
     /// See `WorkerInput::HadFormat1`.
     pub had_format_1: bool,
 }

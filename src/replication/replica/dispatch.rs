@@ -598,6 +598,12 @@ impl Replica {
         }
     }
 
+    pub(crate) fn on_namespaces_deleted(&mut self, ctx: &mut ReplicaContext<'_>) {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
+            primary.schedule_expiry(&self.state, ctx);
+        }
+    }
+
     /// A secondary passes its server's need on. The primary measures the sizes of caches itself.
     pub(crate) fn evict(&mut self, ctx: &mut ReplicaContext<'_>, request: &EvictionRequest) {
         let &EvictionRequest { set, ref cache, bytes } = request;

@@ -60,6 +60,7 @@ impl Worker {
             ToServer::Access(_)
             | ToServer::Settings(_)
             | ToServer::OverQuota(_)
+            | ToServer::FullNamespaces(_)
             | ToServer::Replicas(_)
             | ToServer::Voters(_)
             | ToServer::Scrub(_)

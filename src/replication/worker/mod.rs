@@ -158,6 +158,7 @@ impl Worker {
                 sizes: limits.sizes(),
                 key_rules: KeyRules::default(),
                 caches: CacheRules::default(),
+                deleted_namespaces: Default::default(),
                 had_format_1: false,
             },
             me: None,
@@ -520,6 +521,12 @@ impl Machine for Worker {
             }
             WorkerInput::HadFormat1 => self.policy.had_format_1 = true,
             WorkerInput::Caches(caches) => self.policy.caches = caches,
+            WorkerInput::DeletedNamespaces(deleted) => {
+                self.policy.deleted_namespaces = deleted;
+                for set in Vec::from_iter(self.replicas().iter().map(Replica::set)) {
+                    self.with_replica(set, now, effects, |it, ctx| it.on_namespaces_deleted(ctx));
+                }
+            }
             WorkerInput::Evict(requests) => {
                 for request in &requests {
                     self.with_replica(request.set, now, effects, |it, ctx| it.evict(ctx, request));

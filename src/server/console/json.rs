@@ -12,7 +12,8 @@ use super::problems::{self, Problem};
 use crate::status;
 
 /// The fields that have the same content as in `tandem status -o json`.
-const STATUS_FIELDS: [&str; 14] = [
+const STATUS_FIELDS: [&str; 15] = [
+    "namespaces",
     "sidecars",
     "cluster",
     "servers",

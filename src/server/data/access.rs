@@ -1,19 +1,26 @@
-//! Enforces `[access]`: permissions, rate limits and quotas (rule 25).
+//! Enforces `[access]`: permissions, rate limits and quotas (rule 25), and the passwords and sizes
+//! of namespaces (rule 84).
 //!
 //! The metaserver sends the rules to worker 0, and all workers share them. A connection caches its
 //! client's entry until the rules change. The connections of a client that loses a permission are
 //! closed, which ends the requests and watches that started under the old rules.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tandem_net::{CloseReason, QuicConnection};
 use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::message::{Access, Command, Grant, KeyRules, Refusal, Request, Step};
-use tandem_protocol::settings::CacheRules;
+use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
+use tandem_protocol::message::{
+    Access, ClusterAnswer, Command, FEATURE_NAMESPACES, Grant, KeyRules, NamespaceRequest, Refusal,
+    Request, Step,
+};
+use tandem_protocol::settings::{CacheRules, ConnectionLogins, NamespaceDirectory};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
@@ -33,10 +40,15 @@ pub struct AccessSnapshot {
     /// `[[keys]]`.
     pub keys: KeyRules,
     pub caches: CacheRules,
+    pub namespaces: Arc<NamespaceDirectory>,
+    full_namespaces: BTreeSet<NamespacePrefix>,
     /// The clients that have reached their storage quota.
     over_quota: BTreeSet<String>,
     used: Arc<Mutex<BTreeMap<String, Arc<ClientRateLimiters>>>>,
 }
+
+/// The namespaces that a connection has logged in to. Its requests and its scripts share them.
+pub type SharedLogins = Rc<RefCell<ConnectionLogins>>;
 
 /// One client's rate limiters at this server.
 #[derive(Default)]
@@ -84,6 +96,20 @@ impl AccessControl {
         });
     }
 
+    pub fn set_namespaces(&self, namespaces: NamespaceDirectory) {
+        self.0.send_modify(|rules| Arc::make_mut(rules).namespaces = Arc::new(namespaces));
+    }
+
+    pub fn set_full_namespaces(&self, full: BTreeSet<NamespacePrefix>) {
+        self.0.send_if_modified(|rules| {
+            let is_changed = rules.full_namespaces != full;
+            if is_changed {
+                Arc::make_mut(rules).full_namespaces = full;
+            }
+            is_changed
+        });
+    }
+
     pub fn set_caches(&self, caches: &CacheRules) {
         self.0.send_if_modified(|rules| {
             let is_changed = rules.caches != *caches;
@@ -104,12 +130,15 @@ impl AccessControl {
     }
 
     /// Creates the authorizer for a connection of `party`.
-    pub fn authorizer(&self, party: &Identity) -> Authorizer {
+    pub fn authorizer(&self, party: &Identity, logins: SharedLogins) -> Authorizer {
         let mut rules = self.0.subscribe();
         rules.mark_changed();
         let name = (party.role == IdentityRole::Client).then(|| party.id.clone());
         Authorizer {
             rules,
+            current: self.current(),
+            is_server: party.role == IdentityRole::Server,
+            logins,
             name,
             grant: None,
             is_over_quota: false,
@@ -123,6 +152,10 @@ impl AccessControl {
 /// Authorizes the requests of one connection.
 pub struct Authorizer {
     rules: watch::Receiver<Arc<AccessSnapshot>>,
+    current: Arc<AccessSnapshot>,
+    /// A server's calls continue requests that have been authorized already.
+    is_server: bool,
+    logins: SharedLogins,
     /// `None` for an administrator or a server, which have all permissions.
     name: Option<String>,
     grant: Option<Grant>,
@@ -141,8 +174,9 @@ impl Authorizer {
             return Err(Refusal::PermissionDenied);
         }
         self.refresh();
+        let is_shared = self.check_keyspace(connection, &request.command)? == Keyspace::Shared;
         let Some(grant) = &self.grant else { return Ok(()) };
-        if !grant.permits(&request.command) {
+        if is_shared && !grant.permits(&request.command) {
             // The sidecar runs the script of a client that may only read.
             let is_script = matches!(&request.command, Command::Batch(it) if it.script().is_some());
             if !is_script && !std::mem::replace(&mut self.is_refusal_logged, true) {
@@ -153,7 +187,7 @@ impl Authorizer {
             }
             return Err(Refusal::PermissionDenied);
         }
-        if self.is_over_quota && request.command.stores() {
+        if is_shared && self.is_over_quota && request.command.stores() {
             return Err(Refusal::QuotaExceeded);
         }
         // A delayed resolution would keep other clients waiting for its locks (rule 36).
@@ -176,12 +210,63 @@ impl Authorizer {
         Ok(())
     }
 
+    /// In a namespace, its password and its size apply instead of the client's prefixes and quota.
+    fn check_keyspace(
+        &self,
+        connection: &QuicConnection,
+        command: &Command,
+    ) -> Result<Keyspace, Refusal> {
+        let is_client = self.name.is_some();
+        // These return the rows of all keyspaces. An older backup would not list the namespaces.
+        if matches!(command, Command::ScanRows { .. } | Command::WatchRows { .. })
+            && !self.current.namespaces.namespaces().is_unused()
+        {
+            if is_client {
+                return Err(Refusal::PermissionDenied);
+            } else if connection.hello().features & FEATURE_NAMESPACES == 0 {
+                return Err(Refusal::Unsupported);
+            }
+        }
+        match command.keyspace() {
+            Some(keyspace) => self.check_in(keyspace, || command.stores()).map(|()| keyspace),
+            None if is_client => Err(Refusal::PermissionDenied),
+            None => {
+                let mut checked = Ok(());
+                let is_refused = command.any_key(|key| {
+                    checked = self.check_in(Keyspace::of(key), || false);
+                    checked.is_err()
+                });
+                debug_assert_eq!(is_refused, checked.is_err());
+                checked.map(|()| Keyspace::Shared)
+            }
+        }
+    }
+
+    #[inline]
+    fn check_in(&self, keyspace: Keyspace, stores: impl FnOnce() -> bool) -> Result<(), Refusal> {
+        let (Keyspace::Namespace(prefix), false) = (keyspace, self.is_server) else {
+            return Ok(());
+        };
+        self.logins.borrow().check(&self.current.namespaces, prefix)?;
+        let is_full = self.name.is_some() && self.current.full_namespaces.contains(&prefix);
+        if is_full && stores() { Err(Refusal::QuotaExceeded) } else { Ok(()) }
+    }
+
+    pub fn answer(&mut self, request: &NamespaceRequest) -> ClusterAnswer {
+        self.refresh();
+        crate::logins::answer(&mut self.logins.borrow_mut(), &self.current.namespaces, request)
+    }
+
     /// Whether the permissions and the quota allow these steps of a script. Its writes count
     /// against the rate limit, which then delays the client's next requests.
     pub fn admit_steps(&mut self, steps: &[Step]) -> bool {
         self.refresh();
+        if steps.iter().any(|it| self.check_in(Keyspace::of(&it.key), || it.stores()).is_err()) {
+            return false;
+        }
         let Some(grant) = &self.grant else { return true };
-        let is_admitted = steps.iter().all(|step| {
+        let mut shared = steps.iter().filter(|step| Keyspace::of(&step.key) == Keyspace::Shared);
+        let is_admitted = shared.all(|step| {
             let Step { key, .. } = step;
             let is_permitted = if step.is_write() { grant.writes(key) } else { grant.reads(key) };
             is_permitted && !(self.is_over_quota && step.stores())
@@ -198,11 +283,8 @@ impl Authorizer {
         if !self.rules.has_changed().unwrap_or(false) {
             return;
         }
-        let Some(name) = &self.name else {
-            self.rules.mark_unchanged();
-            return;
-        };
-        let rules = self.rules.borrow_and_update();
+        self.current = self.rules.borrow_and_update().clone();
+        let (Some(name), rules) = (&self.name, &self.current) else { return };
         self.grant = rules.access.enforced_for(name);
         self.is_over_quota = rules.over_quota.contains(rules.access.entry_of(name));
         let mut used = rules.used.lock().unwrap_or_else(PoisonError::into_inner);
@@ -224,16 +306,22 @@ pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
             rules.access.of(&party.id).unwrap_or_else(Grant::everything)
         };
         let closed = driver.with(|_, runtime| {
-            let is_over = |it: &&QuicConnection| {
+            let is_over = |(link, it): &(_, &QuicConnection)| {
+                let is_locked_out = |logins: &SharedLogins| {
+                    logins.borrow().is_locked_out(&before.namespaces, &now.namespaces)
+                };
                 it.identity().role == IdentityRole::Client
-                    && grant(&now, it.identity()).takes_from(&grant(&before, it.identity()))
+                    && (grant(&now, it.identity()).takes_from(&grant(&before, it.identity()))
+                        || runtime.logins.get(*link).is_some_and(is_locked_out))
             };
-            let over: Vec<QuicConnection> =
-                runtime.clients.values().filter(is_over).cloned().collect();
+            let over =
+                Vec::from_iter(runtime.clients.iter().filter(is_over).map(|it| it.1.clone()));
             over.iter().for_each(|it| it.close(CloseReason::Done));
             over.len()
         });
-        tracing::info!(closed, "access rules changed");
+        if closed > 0 || Arc::ptr_eq(&before.namespaces, &now.namespaces) {
+            tracing::info!(closed, "access rules changed");
+        }
         before = now;
     }
 }

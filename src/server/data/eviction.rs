@@ -2,12 +2,14 @@
 //! (rule 71).
 
 use tandem_protocol::database::Database;
-use tandem_protocol::settings::{CacheRule, CacheRules, EvictionRequest};
+use tandem_protocol::keyspace::{Keyspace, has_prefix};
+use tandem_protocol::settings::{CacheRule, CacheRules, EvictionRequest, Namespaces};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Key, KeySet};
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
 
+use super::access::AccessSnapshot;
 use super::runtime::WorkerRuntime;
 use super::thread::WorkerDriver;
 
@@ -36,7 +38,7 @@ pub fn cached_within(caches: &CacheRules, prefix: &Key) -> (Vec<Key>, Vec<Key>) 
     let (mut cached, mut exceptions) = (Vec::new(), Vec::new());
     for (cache, rule) in &caches.0 {
         let start = match caches.cache_of(prefix) {
-            _ if cache.starts_with(prefix) => cache,
+            _ if has_prefix(cache, prefix) => cache,
             Some(own) if own == cache => prefix,
             _ => continue,
         };
@@ -47,11 +49,13 @@ pub fn cached_within(caches: &CacheRules, prefix: &Key) -> (Vec<Key>, Vec<Key>) 
 }
 
 /// Submits the requests for one measurement.
-pub fn request(driver: &WorkerDriver, caches: &CacheRules, excess: SpaceExcess) {
+pub fn request(driver: &WorkerDriver, rules: &AccessSnapshot, excess: SpaceExcess) {
+    let (caches, namespaces) = (&rules.caches, rules.namespaces.namespaces());
     let requests = driver.with(|machine, runtime| {
         let mut requests = for_space(machine, runtime, caches, excess);
         for replica in machine.replicas().iter().filter(|it| it.is_primary()) {
             requests.extend(for_sizes(runtime, caches, replica.set()));
+            requests.extend(for_namespaces(runtime, namespaces, replica.set()));
         }
         requests
     });
@@ -80,6 +84,29 @@ fn for_space(
     let share = |size| (u128::from(excess.bytes) * u128::from(size)).div_ceil(total) as u64;
     let request = |(set, size): (_, u64)| EvictionRequest { set, cache: None, bytes: share(size) };
     sizes.into_iter().map(request).collect()
+}
+
+/// Divides each namespace's excess among its cache databases, in proportion to their sizes. Each
+/// key set has an equal share of a sharded namespace's size.
+fn for_namespaces(
+    runtime: &WorkerRuntime,
+    namespaces: &Namespaces,
+    set: KeySet,
+) -> Vec<EvictionRequest> {
+    let Some(usage) = &runtime.usage.namespaces else { return Vec::new() };
+    let sizes = usage.sizes([set].into_iter(), namespaces);
+    let requests = usage.databases(set).filter_map(|(database, counted)| {
+        let Keyspace::Namespace(prefix) = database.keyspace() else { return None };
+        let (options, size) = (&namespaces.live.get(&prefix)?.options, sizes.get(&prefix)?);
+        let sets = if prefix.key_set().is_some() { 1 } else { runtime.view.spread().count };
+        let excess = size.bytes.checked_sub(options.bytes_max?.checked_div(sets.into())?)?;
+        let share = u128::from(excess.min(size.cache_bytes)) * u128::from(counted.evictable);
+        let bytes = share.checked_div(size.cache_bytes.into())? as u64;
+        let is_cache = options.cache_databases.contains(&database.index());
+        let cache = Some(database.key_prefix(&Key::new()));
+        (is_cache && bytes > 0).then_some(EvictionRequest { set, cache, bytes })
+    });
+    requests.collect()
 }
 
 fn for_sizes(

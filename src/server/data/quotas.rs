@@ -1,4 +1,5 @@
-//! Reports to the metaserver how much each client with a quota has stored (rule 25).
+//! Reports to the metaserver how much each client with a quota has stored (rule 25), and the size
+//! of each namespace (rule 84).
 //!
 //! Every member keeps the counts, so that a failover needs no scan. Only primaries report them, so
 //! that each key is counted once.
@@ -10,7 +11,7 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::database::functions_key;
 use tandem_protocol::message::ToMeta;
-use tandem_protocol::settings::CacheRules;
+use tandem_protocol::settings::{CacheRules, Namespaces};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 
@@ -52,7 +53,7 @@ impl QuotaPrefixes {
     }
 }
 
-/// Counts and reports whenever quotas or sized caches exist, for the life of the worker.
+/// Counts and reports whenever quotas, sized caches or namespaces exist.
 pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     loop {
@@ -66,13 +67,19 @@ pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
             .collect();
         let mut prefixes = BTreeSet::from_iter(eviction::counted_prefixes(&known.caches));
         prefixes.extend(quotas.values().flat_map(QuotaPrefixes::all).cloned());
-        let is_counting = !prefixes.is_empty() || !quotas.is_empty();
-        driver.with(|_, runtime| runtime.usage.count(prefixes));
+        let namespaces = known.namespaces.namespaces();
+        let is_counting = !prefixes.is_empty() || !quotas.is_empty() || !namespaces.is_unused();
+        driver.with(|_, runtime| {
+            runtime.usage.count(prefixes);
+            if !namespaces.is_unused() {
+                runtime.usage.namespaces.get_or_insert_default();
+            }
+        });
         tokio::select! {
             biased;
             // The sender lives as long as this task.
             _ = rules.changed() => {}
-            () = follow(&driver, &quotas), if is_counting => {}
+            () = follow(&driver, &quotas, namespaces), if is_counting => {}
         }
     }
 }
@@ -85,15 +92,24 @@ fn outermost(prefixes: impl Iterator<Item = Key>) -> Vec<Key> {
     sorted
 }
 
-async fn follow(driver: &WorkerDriver, quotas: &BTreeMap<String, QuotaPrefixes>) {
+async fn follow(
+    driver: &WorkerDriver,
+    quotas: &BTreeMap<String, QuotaPrefixes>,
+    namespaces: &Namespaces,
+) {
     loop {
         let next = clock::now() + INTERVAL;
         while scan(driver) && clock::now() < next {
             tokio::time::sleep(PAUSE).await;
         }
         driver.with(|machine, runtime| {
-            let led = machine.replicas().iter().filter(|it| it.is_primary());
-            let sums = runtime.usage.sums(led.map(|it| it.set()));
+            let led = || machine.replicas().iter().filter(|it| it.is_primary()).map(|it| it.set());
+            if let Some(sizes) =
+                runtime.usage.namespaces.as_ref().map(|it| it.sizes(led(), namespaces))
+            {
+                runtime.send_meta(&ToMeta::NamespaceSizes(Vec::from_iter(sizes)), false);
+            }
+            let sums = runtime.usage.sums(led());
             let under = |prefix: &Key| sums.get(prefix).copied().unwrap_or_default();
             let stored = quotas.iter().map(|(name, quota)| (name.clone(), quota.usage(under)));
             let stored = stored.filter(|(_, bytes)| *bytes > 0).collect();

@@ -85,6 +85,8 @@ pub struct WorkerRuntime {
     pub bulk: BTreeMap<LinkId, ResyncChunkQueue>,
     /// The connections that carry requests: those of clients, and the calls of other servers.
     pub clients: BTreeMap<LinkId, QuicConnection>,
+    /// Has the same links as `clients`.
+    pub logins: BTreeMap<LinkId, super::access::SharedLogins>,
     pub calls: OutboundCalls,
     pub executors: ScriptExecutors,
     pub meta: Option<QuicConnection>,
@@ -131,6 +133,7 @@ impl WorkerRuntime {
             peers: BTreeMap::new(),
             bulk: BTreeMap::new(),
             clients: BTreeMap::new(),
+            logins: BTreeMap::new(),
             calls: OutboundCalls::default(),
             executors: ScriptExecutors::new(0),
             meta: None,
@@ -256,8 +259,9 @@ impl WorkerRuntime {
         inputs: &mut VecDeque<WorkerInput>,
     ) {
         let ToExecutor::Run(program) = message else { return self.executors.forward(run, message) };
-        let client = self.clients.get(&run.client);
-        let authorizer = client.map(|client| self.context.access.authorizer(client.identity()));
+        let client = self.clients.get(&run.client).zip(self.logins.get(&run.client).cloned());
+        let authorizer =
+            client.map(|(it, logins)| self.context.access.authorizer(it.identity(), logins));
         let is_started =
             self.driver.as_ref().zip(authorizer).is_some_and(|(driver, authorizer)| {
                 self.executors.start(driver, run, program, authorizer)

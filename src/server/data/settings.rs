@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
+use tandem_disk::features::StorageFeature;
 use tandem_protocol::message::ToServer;
-use tandem_protocol::settings::{CacheRules, SettingsCache, VersionedSettings};
+use tandem_protocol::settings::{CacheRules, NamespaceDirectory, SettingsCache, VersionedSettings};
 use tandem_protocol::types::{ClusterId, WorkerId};
 use tandem_replication::effect::WorkerInput;
 
@@ -83,16 +84,22 @@ pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
     }
 }
 
-/// Passes `[[keys]]` and `[[cache]]` to a worker's state machine, now and after every change.
+/// Passes `[[keys]]`, the caches and the deleted namespaces to a worker's state machine, now and
+/// after every change.
 pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     rules.mark_changed();
     let mut caches = CacheRules::default();
+    let mut deleted_count = 0;
     while rules.changed().await.is_ok() {
         let current = rules.borrow_and_update().clone();
         if caches != current.caches {
             caches = current.caches.clone();
             driver.submit(WorkerInput::Caches(caches.clone()));
+        }
+        let deleted = &current.namespaces.namespaces().deleted;
+        if std::mem::replace(&mut deleted_count, deleted.len()) != deleted.len() {
+            driver.submit(WorkerInput::DeletedNamespaces(deleted.clone()));
         }
         if driver.with(|machine, _| *machine.key_rules() != current.keys) {
             driver.submit(WorkerInput::FromMeta(ToServer::Keys(current.keys.clone())));
@@ -102,6 +109,10 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
 
 fn enforce(context: &ServerContext, current: &VersionedSettings) {
     context.credentials.set_revocations(&current.revocations);
-    context.access.set_caches(&current.settings.caches);
+    context.access.set_caches(&current.cache_rules());
+    if !current.namespaces.is_unused() {
+        StorageFeature::Namespaces.note();
+        context.access.set_namespaces(NamespaceDirectory::new(current));
+    }
     context.access.set(current.settings.access.clone(), current.settings.key_rules());
 }

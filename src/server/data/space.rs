@@ -269,7 +269,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         if has_caches {
             let bytes = context.gauge.excess(&space).unwrap_or(0);
             let excess = SpaceExcess { bytes, workers: workers as u64 };
-            eviction::request(&driver, &context.access.current().caches, excess);
+            eviction::request(&driver, &context.access.current(), excess);
         }
         if !context.gauge.measures() {
             continue;

@@ -20,8 +20,9 @@ use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, LinkPurpose, MetaserverSpace,
-    MetaserverStatus, Overview,
+    MetaserverStatus, Overview, SidecarAnswer,
 };
+use tandem_protocol::settings::ConnectionLogins;
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
@@ -38,6 +39,7 @@ use crate::meta::monitoring::deployment::DeploymentSource;
 use crate::meta::monitoring::integrity::IntegrityReports;
 use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::monitoring::transactions::TransactionReports;
+use crate::meta::namespaces::NamespaceTracker;
 use crate::meta::servers::exits::LastServerExits;
 use crate::meta::sidecars::SidecarRegistry;
 use crate::process::notify::Watchdog;
@@ -81,6 +83,7 @@ pub struct MetaStatusSources {
     pub integrity: IntegrityReports,
     pub activity: ActivityTracker,
     pub sidecars: SidecarRegistry,
+    pub namespaces: NamespaceTracker,
     pub backups: LastBackup,
     pub deployment: DeploymentSource,
     /// This process, if its store allows no standby.
@@ -99,6 +102,7 @@ impl MetaStatusSources {
         overview.sidecars = self.sidecars.status();
         overview.unreachable_servers = self.sidecars.unreachable_servers(&overview.status);
         overview.channel_mismatches = self.sidecars.channel_mismatches();
+        overview.namespaces = self.namespaces.status(&self.sidecars.namespace_activity());
         overview.integrity = self.integrity.by_server(false);
         overview.evicted_keys = self.transactions.evicted_keys();
         self.activity.add_to(clock::now(), overview);
@@ -200,8 +204,10 @@ impl ConnectionHandler for ClientListener {
     }
 
     fn on_connection(&self, connection: QuicConnection) {
+        let admin = connection.identity().role == IdentityRole::Admin;
         let reader = ClusterRequestReader {
-            admin: connection.identity().role == IdentityRole::Admin,
+            admin,
+            logins: Arc::new(ConnectionLogins::new(admin)),
             connection: connection.clone(),
             view: self.view.clone(),
             limits: self.limits,
@@ -215,6 +221,7 @@ impl ConnectionHandler for ClientListener {
 struct ClusterRequestReader {
     connection: QuicConnection,
     admin: bool,
+    logins: Arc<ConnectionLogins>,
     view: SharedView,
     limits: ServerLimits,
     requests: mpsc::Sender<PendingClusterRequest>,
@@ -255,11 +262,25 @@ impl FrameHandler for ClusterRequestReader {
                 ClusterAnswer::Credentials(self.facts.certificates.report())
             }
             ClusterRequest::Endings => ClusterAnswer::Endings(self.facts.endings.report()),
+            ClusterRequest::Namespaces(request) => {
+                let directory = self.facts.namespaces.directory();
+                crate::logins::answer(Arc::make_mut(&mut self.logins), &directory, &request)
+            }
             ClusterRequest::Sidecar(request) => {
                 let connection = self.connection.clone();
                 let sidecars = self.facts.sidecars.clone();
+                let (namespaces, logins) = (self.facts.namespaces.clone(), self.logins.clone());
                 spawn_local(async move {
-                    answer(&connection, id, sidecars.answer(connection.identity(), request).await);
+                    let mut response =
+                        sidecars.answer(connection.identity(), logins, request).await;
+                    if let ClusterAnswer::Sidecar(sidecar) = &mut response
+                        && let SidecarAnswer::Namespaces { sizes, .. } = &mut **sidecar
+                    {
+                        for (prefix, bytes) in sizes {
+                            *bytes = namespaces.size(*prefix).bytes;
+                        }
+                    }
+                    answer(&connection, id, response);
                 });
                 return Ok(());
             }

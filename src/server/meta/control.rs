@@ -19,11 +19,12 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    ClusterRequest, FEATURE_AUTOMATIC_FORMAT, Hello, HelloAck, LinkPurpose, SizeLimits, ToMeta,
-    ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_AUTOMATIC_FORMAT, FEATURE_NAMESPACES,
+    Hello, HelloAck, LinkPurpose, SettingsRequest, SizeLimits, ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::row::FormatVersion;
+use tandem_protocol::settings::{NamespaceError, SettingsError};
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{ClusterId, LinkId, ServerId, WorkerId};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
@@ -37,6 +38,7 @@ use super::majority::MajorityNode;
 use super::restart::RestartHandler;
 use crate::console::events::EventLog;
 use crate::driver::{DriverHandle, Tickable};
+use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::runtime::MetaRuntime;
 use crate::meta::servers::{port_probe, supervisor};
 use crate::meta::settings::file_watcher::ConfigFileWatcher;
@@ -154,6 +156,8 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     );
     runtime.quotas.metrics = control.quota_metrics;
     runtime.sidecars = facts.sidecars.clone();
+    runtime.namespaces = facts.namespaces.clone();
+    let standbys = facts.standbys.clone();
     runtime.replicas = machine.replicas();
     let driver: MetaDriver = DriverHandle::new(machine, runtime);
     let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);
@@ -231,7 +235,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
             () = restarts.until_due() => break StopReason::Restart,
             Some(pending) = requests.recv() => {
                 if let Some(other) = restarts.take(&driver, pending) {
-                    on_request(&driver, other);
+                    on_request(&driver, &standbys, other);
                 }
             }
         }
@@ -271,7 +275,24 @@ fn on_writer_event(driver: &MetaDriver, waits: &AtomicBool, event: JournalEvent)
     }
 }
 
-fn on_request(driver: &MetaDriver, pending: PendingClusterRequest) {
+/// Refuses a change of namespaces while a process runs that could not read it.
+fn older_process(driver: &MetaDriver, standbys: &StandbyTracker) -> Option<ClusterRefusal> {
+    let server = driver.with(|_, runtime| runtime.server_without(FEATURE_NAMESPACES));
+    server.map(ClusterRefusal::OlderServer).or_else(|| {
+        let error = NamespaceError::OlderMetaserver(standbys.voter_without(FEATURE_NAMESPACES)?);
+        Some(ClusterRefusal::Settings(SettingsError::Namespace(error)))
+    })
+}
+
+fn on_request(driver: &MetaDriver, standbys: &StandbyTracker, pending: PendingClusterRequest) {
+    if pending.admin
+        && let ClusterRequest::Settings(SettingsRequest::Namespace(_)) = pending.request
+        && let Some(refusal) = older_process(driver, standbys)
+    {
+        // The client may be gone.
+        let _ = pending.reply.send(ClusterAnswer::Refused(refusal));
+        return;
+    }
     if pending.admin
         && let ClusterRequest::Scrub(request) = pending.request
     {
@@ -368,6 +389,7 @@ impl ConnectionHandler for ServerAcceptor {
             facts.transactions.on_disconnect(link);
             facts.integrity.on_disconnect(link);
             facts.activity.on_disconnect(link);
+            facts.namespaces.on_disconnect(clock::now(), link);
             tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.servers.remove(&link);
@@ -417,6 +439,9 @@ impl FrameHandler for ServerMessageReader {
                 facts.activity.on_report(clock::now(), link, (server, worker), &report);
             }
             ToMeta::QuotaUsage(stored) => driver.with(|_, runtime| runtime.on_stored(link, stored)),
+            ToMeta::NamespaceSizes(sizes) => {
+                driver.with(|_, runtime| runtime.on_namespace_sizes(link, sizes))
+            }
             ToMeta::SizeLimits { own, accepts } => self.on_sizes(own, accepts),
             // This report precedes the server's registration.
             ToMeta::Settings(Some(held))

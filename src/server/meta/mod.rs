@@ -30,6 +30,7 @@ mod event_log;
 mod hooks;
 mod majority;
 mod monitoring;
+mod namespaces;
 mod rebuild;
 mod redirect;
 mod restart;
@@ -310,6 +311,7 @@ fn parts(
         activity: ActivityTracker::new(),
         deployment: monitoring::deployment::DeploymentSource::new(config),
         sidecars: sidecars::SidecarRegistry::default(),
+        namespaces: namespaces::NamespaceTracker::default(),
         backups,
         sole_metaserver: monitoring::standbys::sole_metaserver(config),
         standbys,

@@ -9,12 +9,13 @@ use tandem_metaserver::MetaServer;
 use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_net::{CloseReason, LiveCredentials, QuicConnection, StreamLane};
 use tandem_os::clock;
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{
-    Access, ClusterAnswer, ClusterRefusal, FEATURE_SCRUB, ScrubRequest, ToServer,
+    Access, ClusterAnswer, ClusterRefusal, FEATURE_SCRUB, NamespaceSize, ScrubRequest, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::settings::VersionedSettings;
+use tandem_protocol::settings::{NamespaceDirectory, VersionedSettings};
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{ClusterId, LinkId, ServerId, WorkerId};
 use tandem_protocol::wire;
@@ -23,6 +24,7 @@ use tokio::sync::mpsc as queue;
 use super::SharedView;
 use super::clients::ReplySender;
 use super::event_log::log_note;
+use super::namespaces::NamespaceTracker;
 use crate::console::events::EventLog;
 use crate::driver::EffectRuntime;
 use crate::meta::servers::older::OlderServerFilter;
@@ -47,6 +49,7 @@ pub struct MetaRuntime {
     access: Access,
     pub quotas: QuotaTracker,
     pub sidecars: SidecarRegistry,
+    pub namespaces: NamespaceTracker,
     /// The replication factor, for the probes of servers.
     pub replicas: u16,
     /// The committed version of the voters, if the rows are in the majority store.
@@ -81,6 +84,7 @@ impl MetaRuntime {
             size_limits: SizeLimitNegotiator::default(),
             quotas: QuotaTracker::new(clock::now()),
             sidecars: SidecarRegistry::default(),
+            namespaces: NamespaceTracker::default(),
             credentials,
             access: Access::default(),
             replicas: 0,
@@ -96,7 +100,12 @@ impl MetaRuntime {
     /// Puts the cluster settings into effect in this process.
     pub fn enforce(&mut self, current: &VersionedSettings) {
         self.credentials.set_revocations(&current.revocations);
-        self.sidecars.on_settings(current);
+        let directory = Arc::new(NamespaceDirectory::new(current));
+        self.sidecars.on_settings(current, directory.clone());
+        self.namespaces.on_settings(clock::now(), directory);
+        if !current.namespaces.is_unused() {
+            self.older_servers.require_namespaces();
+        }
         self.access = current.settings.access.clone();
         self.quotas.evaluate(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.send_rules(*link));
@@ -133,13 +142,28 @@ impl MetaRuntime {
         }
     }
 
-    /// Sends a server the list of clients that are over quota.
+    /// Sends a server the clients that are over quota, and the namespaces that are full.
     fn send_quotas(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
         let listens = hello.from_worker == WorkerId(0);
         if let Some(over) = self.quotas.over().filter(|_| listens) {
             self.send(link, &ToServer::OverQuota(over.clone()), false);
         }
+        if let Some(full) = self.namespaces.full().filter(|_| listens) {
+            self.send(link, &ToServer::FullNamespaces(full), false);
+        }
+    }
+
+    pub fn on_namespace_sizes(&self, link: LinkId, sizes: Vec<(NamespacePrefix, NamespaceSize)>) {
+        if self.namespaces.on_report(clock::now(), link, sizes) {
+            self.servers.keys().for_each(|link| self.send_quotas(*link));
+        }
+    }
+
+    /// A connected server that lacks `feature`.
+    pub fn server_without(&self, feature: u64) -> Option<ServerId> {
+        let hellos = self.servers.values().map(QuicConnection::hello);
+        hellos.filter(|it| it.features & feature == 0).find_map(|it| Some(it.from?.server))
     }
 
     /// Handles a worker's report of the bytes that each client has stored.
@@ -153,9 +177,7 @@ impl MetaRuntime {
     /// Sends an administrator's request to every connected worker.
     pub fn forward_scrub(&self, request: ScrubRequest) -> ClusterAnswer {
         // Servers of version 0.2.0 cannot decode the request.
-        let hellos = self.servers.values().map(QuicConnection::hello);
-        let mut older = hellos.filter(|hello| hello.features & FEATURE_SCRUB == 0);
-        if let Some(server) = older.find_map(|hello| Some(hello.from?.server)) {
+        if let Some(server) = self.server_without(FEATURE_SCRUB) {
             return ClusterAnswer::Refused(ClusterRefusal::OlderServer(server));
         }
         self.servers.keys().for_each(|link| self.send(*link, &ToServer::Scrub(request), false));

@@ -143,6 +143,7 @@ pub fn overview(overview: &Overview) -> Value {
         "transactions": overview.transactions.as_ref().map(transactions),
         "evicted_keys": overview.evicted_keys,
         "sidecars": Vec::from_iter(overview.sidecars.iter().map(|it| sidecar(it, certificates))),
+        "namespaces": Vec::from_iter(overview.namespaces.iter().map(super::namespaces::json)),
         "unreachable_servers": super::reachability::json(overview),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),

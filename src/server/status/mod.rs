@@ -5,6 +5,7 @@ mod certificates;
 pub mod hosts;
 pub mod integrity;
 pub mod json;
+pub mod namespaces;
 pub mod obstacles;
 pub mod reachability;
 mod servers;

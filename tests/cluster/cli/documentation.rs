@@ -153,6 +153,13 @@ fn the_tutorial_works() {
 }
 
 #[test]
+fn the_guide_to_namespaces_works() {
+    let start = "tandem example-config > cluster.toml && tandem-certs init > init.log 2>&1 && \
+                 { tandem --role meta 2> meta.log & } && tandem wait --ready";
+    run(start, include_str!("../../../docs/namespaces.md"));
+}
+
+#[test]
 fn three_hosts_are_set_up_in_a_dozen_commands_and_a_dead_one_is_replaced() {
     let page = include_str!("../../../docs/deploy.md");
     let (setup, _) = page.split_once("## Replace a dead host").expect("the section exists");

@@ -18,13 +18,13 @@ use crate::cluster::harness::small_cluster;
 
 fn checkpoint(client: &Client) -> Option<FollowCheckpoint> {
     // The futures of another thread do not use up the budget of this thread's task.
-    let read = || block_on(FollowCheckpoint::read(&client.session()));
+    let read = || block_on(FollowCheckpoint::read(&client.session(), Default::default()));
     let read = std::thread::scope(|scope| scope.spawn(read).join());
     read.expect("it does not panic").expect("the cluster is available")
 }
 
 async fn take_over(client: &Client) -> StreamApplier {
-    let scope = FollowScope { source: String::new(), database: None };
+    let scope = FollowScope { source: String::new(), database: None, keyspace: Default::default() };
     let options =
         FollowOptions { scope, timeout: TIMEOUT, skips_unsupported: false, warn: Box::new(|_| {}) };
     let found = checkpoint(client);

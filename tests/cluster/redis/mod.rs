@@ -20,6 +20,7 @@ mod limits;
 mod long_scripts;
 mod memory;
 mod monitors;
+mod namespaces;
 mod outages;
 mod paged_values;
 mod pipelines;

@@ -21,7 +21,7 @@ const CLIENTS: &str = "[[client]]\nname = \"shop\"\n[[client]]\nname = \"blog\"\
                        app = { write = [\"\"] }";
 
 /// The victim's keys, without their prefix, and the commands that create them.
-const KEYS: [(&str, &str); 6] = [
+pub(super) const KEYS: [(&str, &str); 6] = [
     ("string", "SET {} secret"),
     ("list", "RPUSH {} secret"),
     ("hash", "HSET {} secret secret"),
@@ -31,7 +31,7 @@ const KEYS: [(&str, &str); 6] = [
 ];
 
 /// What these commands return depends only on the user's own actions.
-const VIEW: [&str; 16] = [
+pub(super) const VIEW: [&str; 16] = [
     "KEYS *",
     "SCAN 0 COUNT 1000",
     "DBSIZE",
@@ -89,7 +89,7 @@ fn log_in(sidecar: &Sidecar, user: &str, database: &str) -> Redis {
     redis
 }
 
-fn printed(frame: &OwnedFrame) -> String {
+pub(super) fn printed(frame: &OwnedFrame) -> String {
     match frame {
         Array(items) => items.iter().map(printed).collect::<Vec<_>>().join(" "),
         BulkString(bytes) => String::from_utf8_lossy(bytes).into_owned(),
@@ -98,7 +98,7 @@ fn printed(frame: &OwnedFrame) -> String {
 }
 
 /// Runs every command with `key` in each position, and with the arguments of most syntaxes.
-fn run_every_command(attacker: &mut Redis, key: &str) {
+pub(super) fn run_every_command(attacker: &mut Redis, key: &str) {
     let names = printed(&attacker.ask(&["COMMAND", "LIST"]));
     let names = Vec::from_iter(names.split(' ').filter(|name| !MODAL.contains(name)));
     assert!(names.len() > 200, "{names:?}");

@@ -10,6 +10,7 @@ mod key_polls;
 mod leases;
 mod limits;
 mod locking;
+mod namespaces;
 mod reserved_keys;
 mod slices;
 mod ttls;

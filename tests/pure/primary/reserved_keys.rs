@@ -3,8 +3,8 @@
 //! Method: the worker receives entries of format 1 as a secondary, and is then promoted.
 
 use tandem_protocol::database::Database;
-use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
-use tandem_protocol::message::{LeaseRequest, PeerMessage, Refusal};
+use tandem_protocol::keyspace::{NamespaceId, NamespacePrefix};
+use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::system::{
     LEASE_INDEX_PREFIX, RESERVED_PREFIX, RESIDENT_PREFIX, SYSTEM_PREFIX, TTL_INDEX_PREFIX,
 };
@@ -127,18 +127,6 @@ fn other_reserved_keys_can_be_read_and_deleted() {
     let reply = node.call(Command::Get { key: key.clone() });
     assert!(matches!(&reply, Reply::Found { value, .. } if *value == key), "{reply:?}");
     assert!(matches!(node.call(Command::Delete { key }), Reply::Written { .. }));
-}
-
-#[test]
-fn the_keys_of_a_namespace_are_refused() {
-    let namespace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), Some(SET)));
-    let mut node = primary_with(&old_keys(b"", 1));
-    for key in [namespace.databases()[1].key(&"a".into()), namespace.functions_key()] {
-        let put = Command::Put { key: key.clone(), value: Value::new() };
-        for command in [put, Command::Get { key: key.clone() }, Command::Delete { key }] {
-            assert_eq!(node.call(command), Reply::Refused(Refusal::ReservedKey));
-        }
-    }
 }
 
 #[test]

@@ -4,7 +4,8 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY};
+use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::system::RESERVED_PREFIX;
 use tandem_rdb::functions;
@@ -24,6 +25,7 @@ const NODE_OVERHEAD_BYTES: usize = 64 << 20;
 
 #[derive(Clone)]
 pub struct RdbImportOptions {
+    pub keyspace: Keyspace,
     /// Precedes each key within its database.
     pub prefix: Bytes,
     /// The keys of other databases are ignored.
@@ -93,11 +95,13 @@ impl<R: Read> RdbItemReader<R> {
                     .to_owned()
             });
         } else {
-            out.note_once("functions", || {
-                "the functions replace the shared ones; a restricted client must load its own"
-                    .to_owned()
-            });
-            let key = Bytes::from_static(SHARED_FUNCTIONS_KEY);
+            if self.options.keyspace == Keyspace::Shared {
+                out.note_once("functions", || {
+                    "the functions replace the shared ones; a restricted client must load its own"
+                        .to_owned()
+                });
+            }
+            let key = self.options.keyspace.functions_key();
             out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }));
         }
     }
@@ -164,7 +168,7 @@ impl<R: Read> RdbItemReader<R> {
 
     /// The key in the cluster, or why there is none.
     fn target_key(&self, source: &RdbKey) -> Result<Bytes, String> {
-        let Some(database) = Database::new(source.database) else {
+        let Some(database) = self.options.keyspace.numbered(source.database) else {
             return Err(format!("is in a database above {}", Database::COUNT - 1));
         };
         let name = Bytes::from([&self.options.prefix[..], &source.name].concat());

@@ -36,6 +36,7 @@ fn reading(layout: ImportTextFormat, encoding: Option<&'static Encoding>) -> Imp
 /// Selects all keys, at the Unix time zero.
 pub(super) fn rdb_options(value_bytes_max: u32) -> RdbImportOptions {
     RdbImportOptions {
+        keyspace: Default::default(),
         prefix: Default::default(),
         database: None,
         slots: None,

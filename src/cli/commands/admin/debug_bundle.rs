@@ -169,6 +169,7 @@ fn overview(
         client,
         config: config.clone(),
         credentials,
+        keyspace: Default::default(),
         limits: ServerLimits::default(),
         timeout: globals.timeout.unwrap_or(STATUS_TIMEOUT),
         format: globals.format,

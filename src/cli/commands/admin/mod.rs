@@ -51,7 +51,7 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<backup::Args>("backup").under(BACKUPS),
     CommandEntry::command::<archive::Args>("archive").under(BACKUPS),
     CommandEntry::command::<verify_backup::Args>("verify-backup").under(BACKUPS),
-    CommandEntry::command::<restore::Args>("restore").under(BACKUPS),
+    CommandEntry::command::<restore::Args>("restore").under(BACKUPS).in_namespaces(),
     CommandEntry::command::<drain::Args>("drain").under(SERVERS),
     CommandEntry::command::<undrain::Args>("undrain").under(SERVERS),
     CommandEntry::command::<replace::Args>("replace").under(SERVERS),

@@ -31,7 +31,7 @@ struct CollectionTask {
 
 impl ClientTask for CollectionTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let (key, operation) = (self.key.clone(), self.operation.clone());
+        let (key, operation) = (context.key(&self.key), self.operation.clone());
         let reply = block_on(context.session().run_on_collection(key, operation))?;
         let mut out = BufWriter::new(io::stdout().lock());
         print::reply(&mut out, context.format, reply)?;

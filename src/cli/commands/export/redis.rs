@@ -108,14 +108,16 @@ impl RedisExportArgs {
 
 impl ClientTask for RedisExportTask {
     fn profile(&self) -> TaskProfile {
-        TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::CLIENT }
+        // In a cluster with namespaces, only an administrator can take a snapshot.
+        TaskProfile { workload: TaskWorkload::Bulk, prefers_admin: true, ..TaskProfile::CLIENT }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         // Its target may be the import's source, which has writes that Tandem lacks.
         if let Destination::Server { replaces: true, .. } = self.destination
-            && let Some(found) = block_on(FollowCheckpoint::read(&context.session()))
-                .map_err(CommandError::unavailable)?
+            && let Some(found) =
+                block_on(FollowCheckpoint::read(&context.session(), context.keyspace))
+                    .map_err(CommandError::unavailable)?
             && !found.phase.has_ended()
         {
             return Err(CommandError::refused(format!(
@@ -131,8 +133,9 @@ impl ClientTask for RedisExportTask {
 impl LocalTask for BackupExportTask {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
-        self.export
-            .export(globals.format, timeout, || Snapshot::of_backup(&self.directory, &Terminal))
+        self.export.export(globals.format, timeout, || {
+            Snapshot::of_backup(&self.directory, globals.namespace.as_deref(), &Terminal)
+        })
     }
 }
 

@@ -176,15 +176,19 @@ impl ClientTask for ImportOptions {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let counts = import::run(&context.for_backup(), self)?;
-        print_summary(context.format, &counts)?;
-        let exit = counts.worst_failure.map_or(Exit::Success, exit_of_backup);
-        let Some(cause) = counts.stopped else { return Ok(exit) };
-        Err(CommandError {
-            exit: if exit == Exit::Unknown { exit } else { exit_of_backup(cause.kind) },
-            message: format!("the import stopped early: {cause}"),
-        })
+        report(context, import::run(&context.for_backup(), self)?)
     }
+}
+
+/// Prints the counts, and returns the exit code.
+pub(super) fn report(context: &CommandContext, counts: ImportCounts) -> Result<Exit, CommandError> {
+    print_summary(context.format, &counts)?;
+    let exit = counts.worst_failure.map_or(Exit::Success, exit_of_backup);
+    let Some(cause) = counts.stopped else { return Ok(exit) };
+    Err(CommandError {
+        exit: if exit == Exit::Unknown { exit } else { exit_of_backup(cause.kind) },
+        message: format!("the import stopped early: {cause}"),
+    })
 }
 
 fn print_summary(format: OutputFormat, counts: &ImportCounts) -> io::Result<()> {

@@ -9,9 +9,9 @@ use super::released::MetaRefusal;
 use crate::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_CHANNEL_DATABASES,
     FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
-    FEATURE_LARGE_TRANSACTIONS, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR,
-    FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FormatStatus, PeerMessage, Registration,
-    SidecarRequest, ToMeta,
+    FEATURE_LARGE_TRANSACTIONS, FEATURE_NAMESPACES, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS,
+    FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FormatStatus, PeerMessage,
+    Registration, SettingsRequest, SidecarRequest, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -20,6 +20,7 @@ use crate::row::{FormatVersion, Row};
 #[must_use]
 pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>> {
     match message {
+        ToMeta::NamespaceSizes(_) if features & FEATURE_NAMESPACES == 0 => None,
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
         ToMeta::CopyProgress(_)
@@ -109,6 +110,11 @@ pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
         ClusterRequest::Sidecar(SidecarRequest::ChannelDatabase { .. }) => {
             features & FEATURE_CHANNEL_DATABASES != 0
         }
+        ClusterRequest::Namespaces(_)
+        | ClusterRequest::Settings(SettingsRequest::Namespace(_))
+        | ClusterRequest::Sidecar(SidecarRequest::Namespaces { .. }) => {
+            features & FEATURE_NAMESPACES != 0
+        }
         _ => true,
     }
 }
@@ -136,8 +142,13 @@ pub fn answer_for(features: u64, answer: ClusterAnswer) -> ClusterAnswer {
             overview.format = overview.format.map(up_to_format_2);
             ClusterAnswer::Overview(overview)
         }
-        ClusterAnswer::Settings(mut report) if features & FEATURE_FORMAT_3 == 0 => {
-            report.current.format = report.current.format.min(FormatVersion::V2);
+        ClusterAnswer::Settings(mut report)
+            if features & FEATURE_NAMESPACES == 0 || features & FEATURE_FORMAT_3 == 0 =>
+        {
+            report.current.namespaces = Default::default();
+            if features & FEATURE_FORMAT_3 == 0 {
+                report.current.format = report.current.format.min(FormatVersion::V2);
+            }
             ClusterAnswer::Settings(report)
         }
         answer => answer,
@@ -186,6 +197,7 @@ mod tests {
                 version: 1,
                 settings: Default::default(),
                 revocations: Default::default(),
+                namespaces: Default::default(),
                 format,
             };
             let report =

@@ -19,6 +19,7 @@ mod disks;
 mod losses;
 mod majority;
 mod meta;
+mod namespaces;
 mod obstacles;
 mod overview;
 mod repairs;
@@ -245,6 +246,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(commands::all());
     samples.extend(transactions::all());
     samples.extend(sidecars::all());
+    samples.extend(namespaces::all());
     samples
 }
 

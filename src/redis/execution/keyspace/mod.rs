@@ -214,7 +214,13 @@ pub(super) fn check_may_run(
     command: &KeyspaceCommand,
 ) -> Result<(), RespReply> {
     let options = &runner.cluster.options;
+    let may_flush = runner.cluster.user().namespace.read().as_ref().map(|it| it.may_flush);
     let remedy = match command {
+        KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase
+            if may_flush == Some(false) =>
+        {
+            "`tandem namespace set NAME --flush on`".to_owned()
+        }
         _ if options.may_flush => return Ok(()),
         KeyspaceCommand::DeleteAll => "--resp-flush".to_owned(),
         KeyspaceCommand::DeleteDatabase if !options.flushable_databases.contains(&database) => {

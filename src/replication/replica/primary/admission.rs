@@ -206,6 +206,7 @@ impl Primary {
         // Their reads and tasks have ended too.
         self.reserved_keys.iter_mut().for_each(|scan| *scan = Default::default());
         self.eviction = Eviction::default();
+        self.purge = Default::default();
     }
 
     pub fn on_client_disconnected(&mut self, link: LinkId) {

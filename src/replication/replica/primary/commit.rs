@@ -137,6 +137,7 @@ impl Primary {
             self.requests.watches.on_committed(state, ctx, &entry);
             self.reply_to_waiters(state, ctx, &entry);
             self.eviction.on_committed(&entry);
+            self.purge.on_committed(ctx, &entry);
             if !matches!(entry.change, EntryChange::Put(_) | EntryChange::Delete) {
                 self.expiry.on_committed(ctx, state.set, &entry);
                 self.schedule_expiry(state, ctx);

@@ -2,8 +2,8 @@
 //!
 //! Requests fail, and background work skips the damaged keys, so that all other keys keep working.
 
+use tandem_protocol::keyspace::skip_hidden;
 use tandem_protocol::message::{Command, FEATURE_REPAIR, Refusal};
-use tandem_protocol::system::{SYSTEM_END, is_system};
 use tandem_protocol::types::{Key, Member};
 
 use super::Primary;
@@ -68,6 +68,7 @@ impl Primary {
                 PendingStoreRead::DueRows
                 | PendingStoreRead::GarbageCandidates
                 | PendingStoreRead::EvictionCandidates
+                | PendingStoreRead::NamespaceKeys
                 | PendingStoreRead::OrphanSearch
                 | PendingStoreRead::ReservedKeys,
                 Some(DamagedPage { rows, through, .. }),
@@ -96,11 +97,9 @@ impl Primary {
             (PendingStoreRead::Scan { queued, .. }, _, page) => {
                 // Index rows name keys that the client may not be allowed to read (rule 25).
                 let through = page.and_then(|page| page.through);
-                let resume_after = through.and_then(|key| match queued.request.command {
-                    Command::Scan { .. } if is_system(&key) => {
-                        Some(Key::from_static(SYSTEM_END).max(key))
-                    }
-                    Command::Scan { .. } | Command::ScanRows { .. } => Some(key),
+                let resume_after = through.and_then(|key| match &queued.request.command {
+                    Command::Scan { prefix, .. } => Some(skip_hidden(key, prefix)),
+                    Command::ScanRows { .. } => Some(key),
                     _ => None,
                 });
                 ctx.refuse(queued.handle, Refusal::Damaged { resume_after });
@@ -145,6 +144,7 @@ impl Primary {
         }
         self.expiry.rewind();
         self.orphans.repeat();
+        self.purge.repeat(ctx);
         self.tables.leases.resume(&mut self.requests.tasks);
         self.run_tasks(state, ctx);
         self.schedule_expiry(state, ctx);
@@ -162,6 +162,10 @@ impl Primary {
             Job::Index(mut entries, purpose) => {
                 entries.retain(|entry| entry.key != *key);
                 tasks.enqueue(Job::Index(entries, purpose));
+            }
+            Job::Purge(mut keys) => {
+                keys.retain(|other| other != key);
+                tasks.enqueue(Job::Purge(keys));
             }
             Job::Evict(mut victims) => {
                 victims.retain(|victim| victim.key != *key);

@@ -50,6 +50,7 @@ mod liveness;
 mod pages;
 mod primary_ack;
 mod progress;
+mod purge;
 mod read;
 mod reconfigure;
 mod replicate;
@@ -87,6 +88,7 @@ use self::leases::{OrphanSearch, Revocations};
 use self::liveness::FailureDetectionTimers;
 use self::primary_ack::OpAllocator;
 use self::progress::{FollowerProgress, Followers};
+use self::purge::NamespacePurge;
 use self::reconfigure::MembershipChange;
 use self::replicate::{LocalLogProgress, broadcast_commit_point, send_new_entries};
 use self::requests::UnansweredRequests;
@@ -126,6 +128,7 @@ pub struct Primary {
     expiry: ExpiryProgress,
     eviction: Eviction,
     eviction_grace: EvictionGrace,
+    purge: NamespacePurge,
     calls: OutgoingCalls,
     /// Writes wait while this is set.
     reserved_keys: Option<ReservedKeyScan>,
@@ -149,6 +152,7 @@ impl Primary {
             expiry: ExpiryProgress::default(),
             eviction: Eviction::default(),
             eviction_grace: EvictionGrace::default(),
+            purge: NamespacePurge::default(),
             calls: OutgoingCalls::default(),
             reserved_keys: None,
         }

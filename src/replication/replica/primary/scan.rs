@@ -2,15 +2,14 @@
 //!
 //! Like every read, a page is returned only if the leases are valid after the store has read it
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start. A page omits the
-//! system rows, which are one contiguous range of keys (rule 47).
+//! system rows, and the keys of other keyspaces, which are contiguous too (rules 47 and 83).
 
 use tandem_protocol::key_counts::KeyCounts;
+use tandem_protocol::keyspace::{has_prefix, skip_hidden};
 use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, ScannedKey, ValueKind};
-use tandem_protocol::system::{
-    IndexEntry, PAGE_PREFIX, SYSTEM_END, is_index, is_system, remove_notifications,
-};
+use tandem_protocol::system::{IndexEntry, PAGE_PREFIX, is_index, is_system, remove_notifications};
 use tandem_protocol::types::{
     ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry, Revision, Value,
 };
@@ -198,6 +197,16 @@ impl Primary {
                 self.eviction.on_read(ctx, &records, through);
                 self.schedule_expiry(state, ctx);
             }
+            Some(PendingStoreRead::NamespaceKeys) => {
+                let requests = &mut self.requests;
+                let is_free = |key: &Key| {
+                    requests.tasks.is_free(key, locks) && !requests.reservations.is_reserved(key)
+                };
+                if let Some(job) = self.purge.on_read(ctx, &records, through, is_free) {
+                    requests.tasks.enqueue(job);
+                }
+                self.schedule_expiry(state, ctx);
+            }
             Some(PendingStoreRead::ReservedKeys) => {
                 self.on_reserved_keys_read(state, ctx, records, through);
             }
@@ -227,7 +236,7 @@ impl Primary {
     ) {
         let command = &queued.request.command;
         let is_hidden = |key: &Key| match command {
-            Command::Scan { .. } => is_system(key),
+            Command::Scan { prefix, .. } => is_system(key) || !has_prefix(key, prefix),
             Command::ScanRows { .. } => is_index(key),
             _ => false,
         };
@@ -235,13 +244,11 @@ impl Primary {
         // The store found only tombstones or hidden rows, and a client would take an empty page for
         // the last.
         if let Some(through) = through.as_ref().filter(|_| rows.is_empty()) {
-            let through = if is_hidden(through) {
+            let through = match command {
+                Command::Scan { prefix, .. } => skip_hidden(through.clone(), prefix),
                 // The pages of collections follow the index rows, and a backup needs them.
-                let has_pages = matches!(command, Command::ScanRows { .. });
-                Key::from_static(if has_pages { PAGE_PREFIX } else { SYSTEM_END })
-                    .max(through.clone())
-            } else {
-                through.clone()
+                _ if is_hidden(through) => Key::from_static(PAGE_PREFIX).max(through.clone()),
+                _ => through.clone(),
             };
             let may_skip = matches!(
                 command,
@@ -341,9 +348,11 @@ impl Primary {
                         if changes.through == after.op && changes.last_key().is_some())
                 };
                 let changes = changes.filter(|changes| !is_partial(changes));
-                let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
+                let Some(ChangedKeys { mut records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
+                records.retain(|row| has_prefix(&row.key, b""));
+                deleted.retain(|key| has_prefix(key, b""));
                 if let Some(&Row { kind, .. }) = records.iter().find(|it| it.kind.is_collection()) {
                     return ctx.refuse(queued.handle, Refusal::WrongKind { kind });
                 }

@@ -283,9 +283,10 @@ impl Primary {
         }
     }
 
-    pub(super) fn schedule_expiry(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+    pub fn schedule_expiry(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.is_open() {
-            let is_evicting = self.eviction.needs_turn() && self.can_append(state, ctx);
+            let has_work = self.eviction.needs_turn() || self.purge.needs_turn(ctx);
+            let is_evicting = has_work && self.can_append(state, ctx);
             self.expiry.schedule(state, ctx, &self.tables.leases, is_evicting);
         }
     }
@@ -304,7 +305,8 @@ impl Primary {
         }
     }
 
-    /// Handles one page of the keys and leases that are due, and one step of eviction.
+    /// Handles one page of the keys and leases that are due, and one step each of eviction and of
+    /// the purge.
     pub fn on_expiry_turn(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         // Housekeeping schedules the next turn.
         if !self.expiry.start_turn(ctx.now) || !self.can_append(state, ctx) {
@@ -330,6 +332,7 @@ impl Primary {
         if let Some(job) = self.eviction.take_turn(ctx, state.set, &mut requests.reads, is_free) {
             requests.tasks.enqueue(job);
         }
+        self.purge.take_turn(ctx, state.set, &mut requests.reads);
         self.run_tasks(state, ctx);
         self.schedule_expiry(state, ctx);
     }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use tandem_protocol::keyspace::has_prefix;
 use tandem_protocol::message::TransactionNonce;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
@@ -74,7 +75,8 @@ impl ResidentRows {
         let from =
             after.filter(|it| *it >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
         let locks = self.locked.range::<[u8], _>((from, Bound::Unbounded));
-        locks.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, &op)| op <= through)
+        let mut locks = locks.take_while(|(key, _)| key.starts_with(prefix));
+        locks.any(|(key, &op)| op <= through && has_prefix(key, prefix))
     }
 
     #[inline]
@@ -106,7 +108,8 @@ impl ResidentRows {
         let ops = BTreeSet::from_iter(parts.map(|(_, (_, revision))| revision.op));
         let locks = self.locked.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         let mut locks = locks.take_while(|(key, _)| key.starts_with(prefix));
-        !ops.is_empty() && locks.any(|(key, op)| ops.contains(op) && !is_system(key))
+        !ops.is_empty()
+            && locks.any(|(key, op)| ops.contains(op) && !is_system(key) && has_prefix(key, prefix))
     }
 
     /// Records a committed entry.

@@ -14,6 +14,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use tandem_protocol::keyspace::has_prefix;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::TransactionNonce;
 use tandem_protocol::row::{Expiration, LeaseId, ValueKind};
@@ -126,7 +127,7 @@ impl WatchHistory {
         if change.value.is_none()
             && let Some(ResidentKey::IntentPart(nonce, number)) = ResidentKey::decode(change.key)
         {
-            let has_keys = self.changes_key(op, b"");
+            let has_keys = self.changes_any_key(op, |_| true);
             self.parts.push_back(ResolvedPart { op, nonce, number, has_keys });
         }
         let is_open = |it: &WatchHistoryBlock| it.bytes < self.block_bytes || it.last().op == op;
@@ -148,11 +149,15 @@ impl WatchHistory {
 
     /// Whether the entry `op` has changed a user's key with this prefix.
     pub fn changes_key(&self, op: Op, prefix: &[u8]) -> bool {
+        self.changes_any_key(op, |key| has_prefix(key, prefix))
+    }
+
+    fn changes_any_key(&self, op: Op, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
         let index = self.blocks.partition_point(|block| block.last().op < op);
         let Some(block) = self.blocks.get(index) else { return false };
         let start = block.changes.partition_point(|it| it.op < op);
         let changes = block.changes[start..].iter().take_while(|it| it.op == op);
-        changes.map(|it| block.key(it)).any(|key| key.starts_with(prefix) && !is_system(key))
+        changes.map(|it| block.key(it)).any(|key| is_wanted(key) && !is_system(key))
     }
 
     /// Records that there are no other changes up to the op `through`.

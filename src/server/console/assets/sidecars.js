@@ -1,4 +1,4 @@
-// The table of Redis sidecars, and their slow commands, hottest keys and largest keys.
+// The tables of namespaces and of Redis sidecars, and the sidecars' slow commands, hottest keys and largest keys.
 
 import { byId, h, orNote, render, state } from "./dom.js";
 import { UNKNOWN, bytes, counted, duration, milliseconds, moment, number } from "./format.js";
@@ -21,15 +21,32 @@ const COLUMNS = [
   { title: "Certificate", cell: certificate, kind: "number" },
 ];
 
-export function showSidecars({ sidecars = [] }) {
-  byId("sidecars-section").hidden = byId("sidecars-link").hidden = sidecars.length === 0;
+const NAMESPACE_COLUMNS = [
+  { title: "State", cell: (it) => (it.full ? state("warning", "full") : state("ok", "ok")) },
+  { title: "Key set", cell: (it) => (it.sharded ? "all" : number(it.key_set)), kind: "number" },
+  { title: "Used", cell: (it) => bytes(it.bytes), kind: "number" },
+  { title: "Size", cell: (it) => (it.bytes_max === null ? "no limit" : bytes(it.bytes_max)), kind: "number" },
+  { title: "Connections", cell: (it) => number(it.connections), kind: "number" },
+  { title: "Commands/s", cell: (it) => number(it.commands_per_second), kind: "number" },
+  { title: "Errors/min", cell: (it) => number(it.errors_per_minute), kind: "number" },
+  { title: "Slow/min", cell: (it) => number(it.slow_commands_per_minute), kind: "number" },
+];
+
+function showTable(id, [first, field], columns, items) {
   const heading = ({ title, kind }) => h("th", { scope: "col", class: kind }, title);
-  const row = (sidecar) => h("tr", {},
-    h("th", { scope: "row", class: "wide" }, sidecar.host),
-    COLUMNS.map(({ title, kind, cell }) => h("td", { class: kind, "data-title": title }, cell(sidecar))));
-  render(byId("sidecars"),
-    h("thead", {}, h("tr", {}, [{ title: "Host" }, ...COLUMNS].map(heading))),
-    h("tbody", {}, sidecars.map(row)));
+  const row = (item) => h("tr", {},
+    h("th", { scope: "row", class: "wide" }, item[field]),
+    columns.map(({ title, kind, cell }) => h("td", { class: kind, "data-title": title }, cell(item))));
+  render(byId(id),
+    h("thead", {}, h("tr", {}, [{ title: first }, ...columns].map(heading))),
+    h("tbody", {}, items.map(row)));
+}
+
+export function showSidecars({ sidecars = [], namespaces = [] }) {
+  byId("sidecars-section").hidden = byId("sidecars-link").hidden = sidecars.length === 0;
+  byId("namespaces-section").hidden = namespaces.length === 0;
+  showTable("sidecars", ["Host", "host"], COLUMNS, sidecars);
+  showTable("namespaces", ["Name", "name"], NAMESPACE_COLUMNS, namespaces);
 }
 
 function slowCommand(it) {

@@ -5,18 +5,19 @@ use std::sync::Arc;
 
 use tandem_net::{self as net, CloseReason, ConnectionHandler, FrameHandler, QuicConnection};
 use tandem_os::clock;
-use tandem_protocol::identity::Identity;
+use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
     AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
     FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, RepairMessage,
     Reply, Request, ToMeta,
 };
+use tandem_protocol::settings::ConnectionLogins;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Member};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal, Kind};
 use tandem_replication::effect::WorkerInput;
 
-use super::super::access::Authorizer;
+use super::super::access::{Authorizer, SharedLogins};
 use super::super::batch::InputBatch;
 use super::super::client_usage::ClientSlot;
 use super::super::metrics::WorkerMetrics;
@@ -67,7 +68,10 @@ impl LinkAcceptor {
             let (link, client, metrics, authorizer) = driver.with(|_, runtime| {
                 let link = runtime.next_link();
                 runtime.clients.insert(link, connection.clone());
-                let authorizer = runtime.context().access.authorizer(connection.identity());
+                let is_admin = connection.identity().role == IdentityRole::Admin;
+                let logins = SharedLogins::new(ConnectionLogins::new(is_admin).into());
+                runtime.logins.insert(link, logins.clone());
+                let authorizer = runtime.context().access.authorizer(connection.identity(), logins);
                 let client = runtime.observer.on_connect(link, connection.identity());
                 (link, client, runtime.metrics.clone(), authorizer)
             });
@@ -85,6 +89,7 @@ impl LinkAcceptor {
             tracing::debug!(party, "client connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.clients.remove(&link);
+                runtime.logins.remove(&link);
                 runtime.observer.on_disconnect(link);
                 runtime.failover_waiters.forget_link(link);
             });
@@ -231,8 +236,8 @@ struct ClientReader {
 }
 
 impl ClientReader {
-    /// A server answers only requests for the view, and about the key sets that it leads. All
-    /// others are for the metaserver.
+    /// A server answers only requests for the view, about namespaces, and about the key sets that
+    /// it leads. All others are for the metaserver.
     fn answer(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
         let answer = match wire::decode_cluster_request(frame).map_err(CloseReason::Wire)? {
             ClusterRequest::AwaitFailover { after }
@@ -243,6 +248,7 @@ impl ClientReader {
                 return Ok(());
             }
             ClusterRequest::Ping => ClusterAnswer::Noted,
+            ClusterRequest::Namespaces(request) => self.authorizer.answer(&request),
             ClusterRequest::View | ClusterRequest::AwaitFailover { .. } => {
                 let view = self.driver.with(|_, runtime| runtime.view.clone());
                 ClusterAnswer::View((*view).clone())

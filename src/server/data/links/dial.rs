@@ -398,6 +398,7 @@ impl FrameHandler for MetaserverMessageReader {
                 settings::receive(&self.driver, offered);
             }
             ToServer::OverQuota(entries) => self.context.access.set_over_quota(entries),
+            ToServer::FullNamespaces(full) => self.context.access.set_full_namespaces(full),
             ToServer::Replicas(replicas) => {
                 self.context.replicas.store(replicas.into(), Ordering::Relaxed);
             }

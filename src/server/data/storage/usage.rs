@@ -9,14 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::Result;
+use tandem_protocol::keyspace::{has_prefix, skip_hidden};
 use tandem_protocol::row::{Expiration, ValueKind, stored_bytes};
-use tandem_protocol::system::{SYSTEM_END, is_system};
+use tandem_protocol::system::is_system;
 use tandem_protocol::types::{Key, KeySet, Value};
 use tandem_replication::effect::{PageLimits, StoreEffect, WorkerInput};
 
 use super::engine::WorkerStorage;
+use super::namespace_usage::NamespaceUsage;
 
-const PAGE: PageLimits = PageLimits::new(256, 64 << 10);
+pub(super) const PAGE: PageLimits = PageLimits::new(256, 64 << 10);
 
 /// The bytes of some keys and their values.
 #[derive(Clone, Copy, Debug, Default)]
@@ -32,12 +34,12 @@ impl CountedBytes {
         CountedBytes { all, evictable: if expiration.lease().is_some() { 0 } else { all } }
     }
 
-    fn add(&mut self, other: CountedBytes) {
+    pub(super) fn add(&mut self, other: CountedBytes) {
         self.all += other.all;
         self.evictable += other.evictable;
     }
 
-    fn subtract(&mut self, other: CountedBytes) {
+    pub(super) fn subtract(&mut self, other: CountedBytes) {
         self.all = self.all.saturating_sub(other.all);
         self.evictable = self.evictable.saturating_sub(other.evictable);
     }
@@ -51,6 +53,8 @@ pub struct WorkerQuotaUsage {
     /// The distinct lengths of the prefixes. A key is looked up once for each length.
     lengths: BTreeSet<usize>,
     sets: BTreeMap<KeySet, KeySetQuotaUsage>,
+    /// `None` until the cluster has had a namespace.
+    pub namespaces: Option<NamespaceUsage>,
 }
 
 /// The quota usage of one key set.
@@ -78,6 +82,7 @@ impl WorkerQuotaUsage {
                 prefixes: Vec::from_iter(prefixes),
                 lengths,
                 sets: BTreeMap::new(),
+                namespaces: self.namespaces.take(),
             };
         }
     }
@@ -88,16 +93,19 @@ impl WorkerQuotaUsage {
     /// The disk cannot be read.
     pub fn scan(&mut self, engine: &WorkerStorage, set: KeySet) -> Result<bool> {
         let count = self.sets.entry(set).or_default();
-        let Some(prefix) = self.prefixes.get(count.scanning) else { return Ok(false) };
+        let Some(prefix) = self.prefixes.get(count.scanning) else {
+            return self.namespaces.as_mut().map_or(Ok(false), |usage| usage.scan(engine, set));
+        };
         let page = engine.page(set, prefix, count.through.as_deref(), PAGE)?;
-        for record in page.records.iter().filter(|it| !is_system(&it.key)) {
+        for record in
+            page.records.iter().filter(|it| !is_system(&it.key) && has_prefix(&it.key, prefix))
+        {
             let bytes =
                 CountedBytes::of(&record.key, record.kind, &record.value, record.expiration);
             count.bytes.entry(count.scanning).or_default().add(bytes);
         }
         count.scanning += usize::from(page.through.is_none());
-        count.through =
-            page.through.map(|key| if is_system(&key) { SYSTEM_END.into() } else { key });
+        count.through = page.through.map(|key| skip_hidden(key, prefix));
         Ok(true)
     }
 
@@ -111,13 +119,16 @@ impl WorkerQuotaUsage {
         effect: StoreEffect,
         inputs: &mut VecDeque<WorkerInput>,
     ) -> Result<()> {
-        if self.prefixes.is_empty() {
+        if self.prefixes.is_empty() && self.namespaces.is_none() {
             return engine.perform(effect, inputs);
         }
-        let mut before = BTreeMap::new();
+        let (mut before, mut in_namespaces) = (BTreeMap::new(), BTreeMap::new());
         match &effect {
             StoreEffect::Apply { set, entry, .. } => {
                 for key in entry.changes().map(|it| it.key).filter(|key| !is_system(key)) {
+                    if self.namespaces.as_ref().is_some_and(|usage| usage.includes(*set, key)) {
+                        in_namespaces.insert((*set, key.clone()), engine.bytes_of(*set, key)?);
+                    }
                     for prefix in self.counted(*set, key) {
                         before.insert((*set, prefix, key.clone()), engine.bytes_of(*set, key)?);
                     }
@@ -126,7 +137,10 @@ impl WorkerQuotaUsage {
             StoreEffect::StoreChunk { set, .. }
             | StoreEffect::StoreChanges { set, .. }
             | StoreEffect::Repair { set, .. }
-            | StoreEffect::Clear { set, .. } => drop(self.sets.remove(set)),
+            | StoreEffect::Clear { set, .. } => {
+                self.sets.remove(set);
+                self.namespaces.iter_mut().for_each(|usage| usage.forget(*set));
+            }
             StoreEffect::Append { .. }
             | StoreEffect::Cut { .. }
             | StoreEffect::DropTombstones { .. }
@@ -146,6 +160,11 @@ impl WorkerQuotaUsage {
             bytes.add(engine.bytes_of(set, &key)?);
             bytes.subtract(before);
         }
+        if let Some(usage) = &mut self.namespaces {
+            for ((set, key), before) in in_namespaces {
+                usage.on_written(set, &key, before, engine.bytes_of(set, &key)?);
+            }
+        }
         Ok(())
     }
 
@@ -153,6 +172,7 @@ impl WorkerQuotaUsage {
     fn counted(&self, set: KeySet, key: &Key) -> impl Iterator<Item = usize> {
         let count = self.sets.get(&set);
         let starts = self.lengths.iter().map_while(|&length| key.get(..length));
+        let starts = starts.filter(|start| has_prefix(key, start));
         let found =
             starts.filter_map(|it| self.prefixes.binary_search_by(|known| known[..].cmp(it)).ok());
         found.filter(move |&prefix| count.is_some_and(|it| it.has_passed(prefix, key)))
@@ -180,10 +200,11 @@ impl WorkerQuotaUsage {
 mod tests {
     //! Goal: counts are exact, whether a key is written before, during or after the scan.
     //! Method: seeded puts and deletes between the pages, compared with a table of all keys. A
-    //! quarter of the keys are system rows.
+    //! quarter of the keys are system rows, and a quarter are in a namespace.
 
     use std::rc::Rc;
 
+    use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
     use tandem_protocol::system::TTL_INDEX_PREFIX;
     use tandem_protocol::types::{EntryChange, Op, ReplicationLogEntry, Revision};
     use tandem_replication::worker::harness::entry;
@@ -197,14 +218,17 @@ mod tests {
         let (mut engine, set) = (WorkerStorage::Memory(MemoryEngine::new(1)), KeySet(0));
         let (mut usage, mut stored) = (WorkerQuotaUsage::default(), BTreeMap::new());
         let prefixes = ["", "1", "12", "3"].map(Key::from);
+        let namespace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), None));
+        let database = namespace.databases()[3];
+        usage.namespaces = Some(NamespaceUsage::default());
         usage.count(prefixes.clone().into());
-        for op in (1..20_000).map(Op) {
+        for op in (1..24_000).map(Op) {
             let drawn = xxh3_64(&op.0.to_le_bytes());
             let (key, length) = (Key::from((drawn % 4_000).to_string()), (drawn >> 58) as usize);
-            let key = if (drawn >> 32).is_multiple_of(4) {
-                [TTL_INDEX_PREFIX, &key].concat().into()
-            } else {
-                key
+            let key = match (drawn >> 32) % 4 {
+                0 => [TTL_INDEX_PREFIX, &key].concat().into(),
+                1 => database.key(&key),
+                _ => key,
             };
             let change = match length {
                 0..16 => EntryChange::Delete,
@@ -216,15 +240,19 @@ mod tests {
             let revision = Revision { op, ..Revision::default() };
             let effect = StoreEffect::Apply { set, revision, entry, keep_tombstone: false };
             usage.perform(&mut engine, effect, &mut VecDeque::new()).expect("it is in memory");
-            if op.0 > 5_000 && op.0 % 500 == 0 {
+            if op.0 > 5_000 && op.0 % 400 == 0 {
                 usage.scan(&engine, set).expect("it is in memory");
             }
         }
         assert!(!usage.scan(&engine, set).expect("it is in memory"), "the scan has completed");
         let sums = usage.sums([set].into_iter());
         for prefix in &prefixes {
-            let under = stored.iter().filter(|(key, _)| key.starts_with(prefix) && !is_system(key));
+            let under = stored.iter().filter(|(key, _)| has_prefix(key, prefix) && !is_system(key));
             assert_eq!(sums[prefix].all, under.map(|it| it.1).sum::<u64>(), "{prefix:?}");
         }
+        let own = stored.iter().filter(|(key, _)| Keyspace::of(key) == namespace);
+        let counted = usage.namespaces.iter().flat_map(|it| it.databases(set));
+        let counted = Vec::from_iter(counted.map(|(database, bytes)| (database, bytes.all)));
+        assert_eq!(counted, [(database, own.map(|it| it.1).sum())]);
     }
 }

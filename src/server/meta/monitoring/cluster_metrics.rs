@@ -155,6 +155,7 @@ impl MetricsSource for ClusterMetrics {
         add_tolerance(&mut sheet, &overview);
         add_clock_skews(&mut sheet, &overview);
         super::sidecars::add_metrics(&mut sheet, &overview);
+        crate::status::namespaces::add_metrics(&mut sheet, &overview.namespaces);
         integrity::add_metrics(&mut sheet, &overview, clock::wall_clock().unix_timestamp());
         if let Some(settings) = &overview.settings {
             let help = "Version of the cluster settings";

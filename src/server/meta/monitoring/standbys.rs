@@ -181,6 +181,12 @@ impl StandbyTracker {
         known.report(clock::now()).into_iter().map(locate).collect()
     }
 
+    /// A reachable metaserver of the majority store that lacks `feature`.
+    pub fn voter_without(&self, feature: u64) -> Option<u16> {
+        let known = lock(self.known.as_ref()?);
+        known.reported.iter().find(|(_, it)| it.features & feature == 0).map(|(id, _)| *id)
+    }
+
     /// `None` unless `store = "majority"`.
     pub fn majority(&self) -> Option<MajorityStatus> {
         lock(self.known.as_ref()?).majority.clone()

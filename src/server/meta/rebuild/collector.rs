@@ -163,6 +163,7 @@ impl RebuildReportCollector {
             | ToMeta::Halted
             | ToMeta::Credentials(_)
             | ToMeta::QuotaUsage(_)
+            | ToMeta::NamespaceSizes(_)
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
             | ToMeta::Transactions(_)

@@ -1,9 +1,9 @@
 //! Refuses the connections of servers that are older than version 0.2.0, and of those that run
-//! 0.2.0 on data of format 1 (rule 35).
+//! 0.2.0 on data of format 1 (rule 35) or in a cluster with namespaces (rule 84).
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, Hello};
+use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, FEATURE_NAMESPACES, Hello};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::wire::{self, HelloRefusal};
@@ -14,9 +14,14 @@ pub struct OlderServerFilter {
     refused: BTreeSet<ServerId>,
     /// The servers that have missed the raise from format 1.
     at_format_1: BTreeSet<ServerId>,
+    has_namespaces: bool,
 }
 
 impl OlderServerFilter {
+    pub fn require_namespaces(&mut self) {
+        self.has_namespaces = true;
+    }
+
     /// Refuses a server of version 0.2.0 until it is upgraded, because that version would not
     /// rename its reserved keys.
     pub fn refuse_format_1(&mut self, server: ServerId) {
@@ -33,6 +38,12 @@ impl OlderServerFilter {
         if hello.features & FEATURE_AUTOMATIC_FORMAT != 0 {
             self.at_format_1.remove(&server);
         } else if self.at_format_1.contains(&server) {
+            return Err(HelloRefusal::OlderServer { format: FormatVersion::LATEST });
+        }
+        if checked.is_ok() && self.has_namespaces && hello.features & FEATURE_NAMESPACES == 0 {
+            if self.refused.insert(server) {
+                tracing::warn!(%server, "server refused: it lacks namespaces; upgrade it");
+            }
             return Err(HelloRefusal::OlderServer { format: FormatVersion::LATEST });
         }
         if checked.is_ok() {

@@ -138,6 +138,7 @@ pub fn log_change(version: u64, cause: SettingsChangeSource, changes: &SettingsD
         SettingsChangeSource::File => "cluster.toml".to_owned(),
         SettingsChangeSource::Apply => "admin config apply".to_owned(),
         SettingsChangeSource::Revoke => "admin revoke".to_owned(),
+        SettingsChangeSource::Namespace => "tandem namespace".to_owned(),
         SettingsChangeSource::Creation => "the creation of the cluster".to_owned(),
         SettingsChangeSource::Finalize => "an upgrade".to_owned(),
         SettingsChangeSource::Server(server) => format!("recovered from server {}", server.0),

@@ -12,7 +12,7 @@ use crate::metrics::MetricsSnapshot;
 use crate::mutex::lock;
 
 /// After a start or a disconnect, the sums are too low until the primaries have reported again.
-const REPORT_GRACE: Span = Span::from_millis(3_000);
+pub const REPORT_GRACE: Span = Span::from_millis(3_000);
 
 #[derive(Debug)]
 struct QuotaReading {

@@ -3,17 +3,19 @@
 
 mod profiles;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::Value;
 use tandem_metaserver::sidecars::{SIDECARS_MAX, SidecarCaller, SidecarTable};
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{
-    ChannelMismatch, ClusterAnswer, ClusterRefusal, Revocations, SUBSCRIBER_POLL_TIME,
-    SidecarRequest, SidecarStatus, UnreachableServer,
+    ChannelMismatch, ClusterAnswer, ClusterRefusal, NamespaceActivity, Revocations,
+    SUBSCRIBER_POLL_TIME, SidecarRequest, SidecarStatus, UnreachableServer,
 };
-use tandem_protocol::settings::VersionedSettings;
+use tandem_protocol::settings::{ConnectionLogins, NamespaceDirectory, VersionedSettings};
 use tandem_protocol::status::{ServerState, Status};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::{Notify, Semaphore};
@@ -38,6 +40,7 @@ struct SharedRegistry {
 struct RegistryState {
     table: SidecarTable,
     viewers: ConsoleViewers,
+    namespaces: Arc<NamespaceDirectory>,
     /// A change ends all tokens. `None` until the cluster settings are known.
     revocations: Option<Revocations>,
 }
@@ -46,7 +49,12 @@ impl Default for SidecarRegistry {
     fn default() -> SidecarRegistry {
         let random = super::random_bytes().map_or_else(|_| clock::now().0, u64::from_le_bytes);
         let table = SidecarTable::new(random);
-        let state = RegistryState { table, viewers: ConsoleViewers::default(), revocations: None };
+        let state = RegistryState {
+            table,
+            viewers: ConsoleViewers::default(),
+            namespaces: Arc::default(),
+            revocations: None,
+        };
         SidecarRegistry(Arc::new(SharedRegistry {
             state: Mutex::new(state),
             subscribers_changed: Notify::new(),
@@ -68,9 +76,10 @@ impl SidecarRegistry {
         result
     }
 
-    pub fn on_settings(&self, current: &VersionedSettings) {
+    pub fn on_settings(&self, current: &VersionedSettings, namespaces: Arc<NamespaceDirectory>) {
         self.with(|state, _| {
             state.table.on_access(&current.settings.access);
+            state.namespaces = namespaces;
             let before = state.revocations.replace(current.revocations.clone());
             if before.is_some_and(|revocations| revocations != current.revocations) {
                 state.viewers = ConsoleViewers::default();
@@ -78,7 +87,12 @@ impl SidecarRegistry {
         });
     }
 
-    pub async fn answer(&self, identity: &Identity, request: SidecarRequest) -> ClusterAnswer {
+    pub async fn answer(
+        &self,
+        identity: &Identity,
+        logins: Arc<ConnectionLogins>,
+        request: SidecarRequest,
+    ) -> ClusterAnswer {
         let (role, client) = match identity.role {
             IdentityRole::Client => ("client", Some(identity.id.clone())),
             IdentityRole::Admin => ("admin", None),
@@ -99,7 +113,9 @@ impl SidecarRegistry {
             }
             _ => {}
         }
-        self.with(|state, now| state.table.answer(now, &caller, request))
+        self.with(|RegistryState { table, namespaces, .. }, now| {
+            table.answer(now, &caller, request, |prefix| logins.check(namespaces, prefix).is_ok())
+        })
     }
 
     /// Sorted by host and address.
@@ -123,6 +139,10 @@ impl SidecarRegistry {
         let mut all = self.with(|state, _| state.table.unreachable_servers());
         all.retain(|unreachable| is_up(unreachable.worker.server));
         all
+    }
+
+    pub fn namespace_activity(&self) -> BTreeMap<NamespacePrefix, NamespaceActivity> {
+        self.with(|state, _| state.table.namespace_activity())
     }
 
     pub fn channel_mismatches(&self) -> Vec<ChannelMismatch> {

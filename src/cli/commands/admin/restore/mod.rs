@@ -5,6 +5,8 @@ mod summary;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use tandem_backup::BackupError;
+use tandem_backup::namespaces::{SHARED_NAME, SavedNamespace};
 use tandem_backup::restore::{Restore, RestoreOptions, RestoreTime};
 use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
@@ -14,6 +16,7 @@ use super::raise;
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::namespaces;
 use crate::parser::globals::GlobalOptions;
 use crate::parser::timestamp::parse_timestamp;
 use crate::parser::values;
@@ -21,9 +24,9 @@ use crate::parser::values;
 /// Restore keys from a backup or an archive.
 ///
 /// The target cluster may have any number of key sets and servers. The entire backup is
-/// verified before the first write, and a restore never deletes keys. With --at, the writes up
+/// verified before the first write, and only --replace deletes keys. With --at, the writes up
 /// to that time are restored, and each transaction entirely or not at all. The restore itself is
-/// not atomic.
+/// not atomic. It includes all namespaces, unless --namespace, --prefix or --database selects keys.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -37,6 +40,13 @@ pub struct Args {
     /// it [default: all databases, or database 0 with --prefix]
     #[arg(long, value_name = "N", value_parser = database)]
     database: Option<Database>,
+    /// With --namespace: restore the keys of this namespace of the backup; `default` is the shared
+    /// keyspace [default: the one with the same name]
+    #[arg(long, value_name = "NAME")]
+    from_namespace: Option<String>,
+    /// With --namespace: delete its keys first, so that it has exactly those of the backup.
+    #[arg(long, conflicts_with = "omitted_by")]
+    replace: bool,
     /// Restore only the damaged keys that the incomplete backup in DIR omits, and keep all
     /// existing keys [default: restore all keys].
     #[arg(long, value_name = "DIR")]
@@ -77,6 +87,9 @@ Examples:
 Recovering a deleted prefix from an archive:
   tandem admin restore ./archive --prefix user/ --at 15m
 
+Returning one namespace to an earlier time:
+  tandem admin restore ./archive --namespace shop --at 1m --replace
+
 Recovering keys that were damaged on every replica:
   tandem admin backup ./damaged
   tandem admin scrub --discard-damaged --accept-loss
@@ -95,7 +108,14 @@ fn database(text: &str) -> Result<Database, &'static str> {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
+        let is_shared = globals.namespace.as_deref().is_none_or(|name| name == SHARED_NAME);
+        if is_shared && self.replace || globals.namespace.is_none() && self.from_namespace.is_some()
+        {
+            return Err("--replace and --from-namespace need --namespace".to_owned());
+        }
+        let (from_namespace, replaces) =
+            (self.from_namespace.or(globals.namespace.clone()), self.replace);
         let time = RestoreTime { at: self.at, by_timestamp: self.by_timestamp };
         let Args {
             directory, prefixes, database, omitted_by, over, over_ttl, dry_run, rate, ..
@@ -108,9 +128,20 @@ impl CliCommand for Args {
             }
             prefixes = prefixes.iter().map(|prefix| database.key_prefix(prefix)).collect();
         }
+        let over_ttl = over_ttl || replaces;
         let over = over || over_ttl;
-        let options =
-            RestoreOptions { directory, prefixes, omitted_by, over, over_ttl, dry_run, time, rate };
+        let options = RestoreOptions {
+            directory,
+            prefixes,
+            from_namespace,
+            replaces,
+            omitted_by,
+            over,
+            over_ttl,
+            dry_run,
+            time,
+            rate,
+        };
         Ok(ValidatedTask::client(options))
     }
 }
@@ -122,7 +153,16 @@ impl ClientTask for RestoreOptions {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let backup_context = context.for_backup();
-        let restore = Restore::check(&backup_context, self)?;
+        let create = |SavedNamespace { prefix, namespace, .. }: &SavedNamespace| {
+            let is_sharded = prefix.key_set().is_none();
+            namespaces::create(context, prefix.id(), is_sharded, namespace.clone()).map_err(
+                |error| {
+                    let (name, cause) = (&namespace.name, error.message);
+                    BackupError::unavailable(format!("cannot create the namespace {name}: {cause}"))
+                },
+            )
+        };
+        let restore = Restore::check(&backup_context, self, &create)?;
 
         // All checks have passed: from here on the cluster is changed, unless this is a dry run.
         let raised = (!self.dry_run).then(|| raise_revisions(context, &restore));

@@ -106,7 +106,7 @@ pub(super) fn incomplete(
     let instead = |at| format!(", and with --at {at} instead of any other time");
     let at = restore.selected_by().map(instead).unwrap_or_default();
     let over = match options {
-        RestoreOptions { omitted_by: Some(_), .. } => "",
+        RestoreOptions { omitted_by: Some(_), .. } | RestoreOptions { replaces: true, .. } => "",
         RestoreOptions { over_ttl: true, .. } => " with --over-ttl",
         RestoreOptions { .. } => " with --over",
     };

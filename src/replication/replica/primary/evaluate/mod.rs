@@ -249,6 +249,13 @@ impl Primary {
                 let changes = rows.changes();
                 ((!changes.is_empty()).then(|| Mutation::of_rows(changes, None)), None)
             }
+            Job::Purge(keys) => {
+                let is_reserved = |key: &Key| self.requests.reservations.is_reserved(key);
+                let op = self.ops.next_op(state, ctx);
+                let changes = self.purge.evaluate(ctx, &keys, &mut rows, op, is_reserved);
+                self.schedule_expiry(state, ctx);
+                ((!changes.is_empty()).then(|| Mutation::of_rows(changes, None)), None)
+            }
             Job::Index(mut entries, purpose) => {
                 // The TTL clock may have moved back while the task waited for a lock (rule 30).
                 let is_due = |it: &IndexEntry| it.expiration.deadline() <= Some(ctx.ttl_time());

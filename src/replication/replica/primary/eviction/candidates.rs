@@ -19,7 +19,7 @@ use tandem_protocol::types::Key;
 /// Beyond this, the cursor moves back instead, so that a second read of the index is amortized.
 const EXPIRING_MAX: usize = 1_024;
 
-/// A key above all system rows and numbered databases.
+/// A key above all system rows, namespaces and numbered databases.
 const RESERVED_END: &[u8] = b"\0tandem|";
 
 /// A key to evict, provided that it still has this expiration.
@@ -152,8 +152,10 @@ impl Candidates {
             CandidateRead::Keys { .. } => {
                 let rows = rows.iter().filter(|row| is_evictable(&row.key, row.expiration));
                 self.scanned.extend(rows.map(|row| Victim::new(&row.key, row.expiration)));
-                let is_foreign =
-                    |key: &Key| key.starts_with(RESERVED_PREFIX) && !Database::is_numbered(cache);
+                let is_foreign = |key: &Key| {
+                    key.starts_with(RESERVED_PREFIX)
+                        && Database::split(cache).0 == Database::DEFAULT
+                };
                 self.key_cursor =
                     through.map(|key| if is_foreign(&key) { RESERVED_END.into() } else { key });
             }

@@ -39,6 +39,8 @@ pub enum PendingStoreRead {
     GarbageCandidates,
     /// Index rows or keys of a cache.
     EvictionCandidates,
+    /// Keys that may belong to deleted namespaces.
+    NamespaceKeys,
     /// The next row of the lease index.
     OrphanSearch,
     /// The next keys with the reserved prefix, in a key set of format 1.
@@ -148,6 +150,7 @@ impl PendingStoreRead {
             | PendingStoreRead::DueRows
             | PendingStoreRead::GarbageCandidates
             | PendingStoreRead::EvictionCandidates
+            | PendingStoreRead::NamespaceKeys
             | PendingStoreRead::OrphanSearch
             | PendingStoreRead::ReservedKeys
             | PendingStoreRead::RangeChunk { .. }

@@ -22,6 +22,8 @@ pub enum Job {
     Index(Vec<IndexEntry>, IndexPurpose),
     /// Deletes keys of caches (rule 71).
     Evict(Vec<Victim>),
+    /// Deletes keys of deleted namespaces (rule 84).
+    Purge(Vec<Key>),
 }
 
 /// The maintenance of one key.
@@ -52,6 +54,7 @@ impl Job {
             Job::Index(_, IndexPurpose::Revoke { queued, .. }) => Some(queued),
             Job::Upkeep(..)
             | Job::Evict(_)
+            | Job::Purge(_)
             | Job::Index(_, IndexPurpose::Expire | IndexPurpose::CollectGarbage) => None,
         }
     }
@@ -79,6 +82,9 @@ impl Job {
             Job::Upkeep(_, key) => TaskRows::one(key.clone(), KeyAccess::REPLACE),
             Job::Evict(victims) => {
                 TaskRows::of(victims.iter().map(|it| (it.key.clone(), KeyAccess::REPLACE)))
+            }
+            Job::Purge(keys) => {
+                TaskRows::of(keys.iter().map(|key| (key.clone(), KeyAccess::REPLACE)))
             }
             Job::Index(entries, _) => {
                 TaskRows::of(entries.iter().map(|it| (it.key.clone(), KeyAccess::REPLACE)))

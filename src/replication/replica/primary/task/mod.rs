@@ -33,6 +33,7 @@ pub use slices::SliceDecision;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use tandem_protocol::keyspace::has_prefix;
 use tandem_protocol::message::{BatchRole, Outcome, Refusal, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Key, RequestHandle};
@@ -194,7 +195,7 @@ impl Tasks {
     /// Whether a suspended batch does not record the versions of a key with this prefix.
     pub fn omit_versions(&self, prefix: &[u8]) -> bool {
         let mut rows = self.loading.values().flat_map(|it| it.task.rows.as_slice());
-        rows.any(|row| row.omits_versions() && row.key.starts_with(prefix))
+        rows.any(|row| row.omits_versions() && has_prefix(&row.key, prefix))
     }
 
     /// Schedules the maintenance of a key. Returns false if it is scheduled already.
@@ -402,7 +403,7 @@ impl Tasks {
             Job::Upkeep(upkeep, key) => {
                 self.upkeep.remove(&(*upkeep, key.clone()));
             }
-            Job::Request(_) | Job::Index(..) | Job::Evict(_) => {}
+            Job::Request(_) | Job::Index(..) | Job::Evict(_) | Job::Purge(_) => {}
         }
         Some(task)
     }

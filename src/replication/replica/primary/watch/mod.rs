@@ -16,11 +16,13 @@ pub use backfill::WatchBackfillProgress;
 pub use versions::last_unreserved;
 pub use waiting::WaitingWatches;
 
+use tandem_protocol::keyspace::{Keyspace, has_prefix};
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::system::{
-    NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, remove_notifications,
+    NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, keyspace_of_row,
+    remove_notifications,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
@@ -100,7 +102,9 @@ impl WaitingWatches {
         }
         state.retain_watch_history(ctx, RETENTION);
         match NotificationKind::split(&prefix) {
-            Some((NotificationKind::KeyEvents, _)) => state.record_key_events(),
+            Some((kind, _)) if kind.includes(NotificationKind::KeyEvents) => {
+                state.record_key_events()
+            }
             None if !has_system_rows => {
                 state.watch.iter_mut().for_each(|it| it.prefixes.insert(ctx.now, &prefix))
             }
@@ -160,15 +164,29 @@ impl WaitingWatches {
                 self.on_change(change.key, first_op);
                 if state.records_key_events() {
                     self.on_change(&NotificationKind::KeyEvents.row_key(change.key), entry.op);
+                    self.on_namespace_event(NotificationKind::AllEvents, change.key, entry.op);
                 }
             }
             for row in entry.notifications().filter(|it| VersionKey::decode(it.key).is_none()) {
                 self.on_change(row.key, entry.op);
+                if NotificationKind::split(row.key)
+                    .is_some_and(|it| it.0 != NotificationKind::KeyEvents)
+                {
+                    self.on_namespace_event(NotificationKind::AllMessages, row.key, entry.op);
+                    self.on_namespace_event(NotificationKind::AllEvents, row.key, entry.op);
+                }
             }
             self.on_entry(entry.op);
         }
         if self.has_due() {
             state.mark_dirty(ctx);
+        }
+    }
+
+    /// Makes the requests due that watch all notifications of the namespace of `key` (rule 85).
+    fn on_namespace_event(&mut self, kind: NotificationKind, key: &[u8], op: Op) {
+        if let Keyspace::Namespace(namespace) = keyspace_of_row(key) {
+            self.on_change(&kind.row_key(namespace.as_bytes()), op);
         }
     }
 
@@ -254,11 +272,11 @@ fn watched_page(
     has_system_rows: bool,
 ) -> Option<WatchPage> {
     let Some((kind, name)) = NotificationKind::split(prefix) else {
-        let is_visible = |key: &[u8]| !is_system(key) || has_system_rows && !is_notification(key);
         let is_wanted = |key: &[u8]| match VersionKey::decode(key) {
             // A backup or an archive needs only the states between commits.
-            Some(version) => !has_system_rows && version.key().starts_with(prefix),
-            None => key.starts_with(prefix) && is_visible(key),
+            Some(version) => !has_system_rows && has_prefix(version.key(), prefix),
+            None if has_system_rows => !is_notification(key),
+            None => has_prefix(key, prefix) && !is_system(key),
         };
         let mut page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
         page.events = versions::expand(page.events, after)?;
@@ -268,15 +286,20 @@ fn watched_page(
         return Some(page);
     };
     // A plain put or delete has no row of events, so the changes are delivered too (rule 56).
-    let is_change = |key: &[u8]| {
-        kind == NotificationKind::KeyEvents && key.starts_with(name) && !is_system(key)
+    let is_wanted = |key: &[u8]| match NotificationKind::split(key) {
+        Some((row, subject)) => kind.includes(row) && has_prefix(subject, name),
+        None if key == NOTIFICATION_PREFIX => !planted(Mutant::MessageEvictedSilently),
+        None => {
+            kind.includes(NotificationKind::KeyEvents) && has_prefix(key, name) && !is_system(key)
+        }
     };
-    let is_wanted = |key: &[u8]| {
-        key.starts_with(prefix)
-            || key == NOTIFICATION_PREFIX && !planted(Mutant::MessageEvictedSilently)
-            || is_change(key)
-    };
-    let page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
+    let mut page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
+    if kind == NotificationKind::AllEvents {
+        // A notification does not include the value of its key.
+        for change in page.events.iter_mut().filter(|event| !is_notification(&event.key)) {
+            change.value = change.value.take().map(|_| Value::new());
+        }
+    }
     page.events.iter().all(|it| it.key != NOTIFICATION_PREFIX).then_some(page)
 }
 

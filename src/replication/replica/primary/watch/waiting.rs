@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::system::keyspace_of_row;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Key, LinkId, Op};
@@ -112,8 +113,11 @@ impl WaitingWatches {
         let Some((nearest, _)) = self.waiting.range::<Key, _>(..=key).next_back() else { return };
         let common = nearest.iter().zip(key).take_while(|(one, other)| one == other).count();
         let lengths = self.lengths.range(..=common).map(|it| *it.0);
-        let lengths: Vec<usize> =
-            lengths.filter(|it| self.waiting.contains_key(&key[..*it])).collect();
+        let keyspace = keyspace_of_row(key);
+        let is_watched = |prefix: &[u8]| {
+            self.waiting.contains_key(prefix) && keyspace_of_row(prefix) == keyspace
+        };
+        let lengths: Vec<usize> = lengths.filter(|it| is_watched(&key[..*it])).collect();
         for length in lengths {
             let Some((prefix, requests)) = self.waiting.remove_entry(&key[..length]) else {
                 continue;

@@ -182,8 +182,9 @@ async fn take_over(
     mut evictions: Rng,
 ) -> Result<(), FollowEnd> {
     let session = client.session().with_timeout(timeout);
-    let found = FollowCheckpoint::read(&session).await.map_err(FollowEnd::Failed)?;
-    let scope = FollowScope { source: String::new(), database: None };
+    let found =
+        FollowCheckpoint::read(&session, Default::default()).await.map_err(FollowEnd::Failed)?;
+    let scope = FollowScope { source: String::new(), database: None, keyspace: Default::default() };
     let options =
         FollowOptions { scope, timeout, skips_unsupported: false, warn: Box::new(|_| {}) };
     let mut applier = StreamApplier::take_over(client.clone(), options, found.as_ref()).await?;

@@ -70,7 +70,7 @@ impl Reports {
             }
             let name = pending.client.to_owned();
             let caller = SidecarCaller { holder: name.clone(), client: Some(name) };
-            drop(pending.reply.send(Ok(table.answer(now, &caller, pending.request))));
+            drop(pending.reply.send(Ok(table.answer(now, &caller, pending.request, |_| false))));
         }
     }
 }

@@ -1,0 +1,64 @@
+//! Chooses the keyspace into which each keyspace of a backup is restored (rule 84).
+
+use tandem_client::{Operation, ScanOptions, Session, block_on};
+use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
+use tandem_protocol::types::Key;
+
+use super::RestoreOptions;
+use crate::namespaces::{self, KeyspaceMap, SavedNamespace};
+use crate::{BackupContext, BackupError};
+
+/// Creates a namespace with the ID, the options and the passwords that it has in a backup.
+pub type NamespaceCreator<'a> = &'a dyn Fn(&SavedNamespace) -> Result<NamespacePrefix, BackupError>;
+
+const DELETES_MAX: usize = 256;
+
+/// The keyspaces that exist in the cluster, and the namespaces that the restore must create.
+pub(super) fn plan(
+    context: &BackupContext,
+    options: &RestoreOptions,
+    saved: &[SavedNamespace],
+) -> Result<(KeyspaceMap, Vec<SavedNamespace>), BackupError> {
+    let from = options.from_namespace.as_deref().unwrap_or(namespaces::SHARED_NAME);
+    let mut map = KeyspaceMap::only(namespaces::find(saved, from)?, context.keyspace);
+    let mut missing = Vec::new();
+    if options.from_namespace.is_some() || !options.prefixes.is_empty() || saved.is_empty() {
+        return Ok((map, missing));
+    }
+    let current = namespaces::list(&context.client, context.timeout)?;
+    for namespace in saved {
+        let name = &namespace.namespace.name;
+        let is_same = |prefix: &&NamespacePrefix| prefix.id() == namespace.prefix.id();
+        if current.deleted.iter().any(|prefix| is_same(&prefix)) {
+            context.frontend.warn(&format!(
+                "warning: the namespace {name} has been deleted, and is not restored; to get its \
+                 keys back, create it, and restore with --namespace {name}"
+            ));
+            continue;
+        }
+        match current.live.keys().find(is_same).copied().or_else(|| Some(current.named(name)?.0)) {
+            Some(prefix) => {
+                map.0.insert(Keyspace::Namespace(namespace.prefix), Keyspace::Namespace(prefix));
+            }
+            None => missing.push(namespace.clone()),
+        }
+    }
+    Ok((map, missing))
+}
+
+/// For `--replace`.
+pub(super) fn delete_keys(session: &Session, prefix: &Key) -> Result<(), BackupError> {
+    let mut scan = session.scan_keys(prefix.clone(), ScanOptions::default());
+    loop {
+        let mut deletes = Vec::new();
+        while deletes.len() < DELETES_MAX
+            && let Some(found) = block_on(scan.next_key())?
+        {
+            deletes.push(Operation::Delete { key: found.key });
+        }
+        if deletes.is_empty() {
+            return Ok(());
+        }
+        block_on(session.batch(deletes)).into_iter().try_for_each(|answer| answer.map(drop))?;
+    }
+}

@@ -1,0 +1,67 @@
+//! The options of a namespace, which `create` and `set` share.
+
+use std::collections::BTreeSet;
+
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use tandem_protocol::database::{Database, DatabaseNumber};
+use tandem_protocol::settings::{Namespace, NamespaceOptions};
+
+#[derive(Debug, clap::Args)]
+pub struct OptionArgs {
+    /// Limit on the keys and values, such as 20GiB, or `none`. It is the namespace's maxmemory
+    /// [default: none at creation, otherwise unchanged]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
+    size: Option<SizeLimit>,
+    /// Databases whose keys are evicted at the limit, such as 1,2, or `none` [default: none at
+    /// creation, otherwise unchanged]
+    #[arg(long, value_name = "LIST", value_parser = databases)]
+    cache_databases: Option<BTreeSet<u8>>,
+    /// Allow FLUSHDB and FLUSHALL [default: on at creation, otherwise unchanged]
+    #[arg(long, value_name = "SWITCH")]
+    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|it| it == "on"))]
+    flush: Option<bool>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct SizeLimit(Option<u64>);
+
+impl OptionArgs {
+    pub fn is_empty(&self) -> bool {
+        self.size.is_none() && self.cache_databases.is_none() && self.flush.is_none()
+    }
+
+    pub fn applied_to(&self, options: NamespaceOptions) -> NamespaceOptions {
+        NamespaceOptions {
+            bytes_max: self.size.map_or(options.bytes_max, |size| size.0),
+            cache_databases: self.cache_databases.clone().unwrap_or(options.cache_databases),
+            may_flush: self.flush.unwrap_or(options.may_flush),
+        }
+    }
+}
+
+pub fn name(text: &str) -> Result<String, String> {
+    Namespace::check_name(text).map(|()| text.to_owned()).map_err(|error| error.to_string())
+}
+
+pub fn database(text: &str) -> Result<u8, String> {
+    let number = text.trim().parse().ok().filter(|it| DatabaseNumber::new(*it).is_some());
+    number.ok_or_else(|| format!("expected a database from 0 to {}", Database::COUNT - 1))
+}
+
+fn databases(text: &str) -> Result<BTreeSet<u8>, String> {
+    if text.trim() == "none" {
+        Ok(BTreeSet::new())
+    } else {
+        text.split(',').map(database).collect()
+    }
+}
+
+/// As for `maxmemory`, 0 means no limit.
+fn size(text: &str) -> Result<SizeLimit, &'static str> {
+    match text.trim() {
+        "none" | "0" => Ok(SizeLimit(None)),
+        text => tandem_config::bytes_of(text)
+            .map(|bytes| SizeLimit(Some(bytes).filter(|bytes| *bytes > 0)))
+            .ok_or("expected a size with a unit, such as 512MiB or 20GiB, or `none`"),
+    }
+}

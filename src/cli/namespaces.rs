@@ -1,0 +1,94 @@
+//! Finds and changes namespaces, for the commands that manage or use them (rule 84).
+
+use std::thread;
+use std::time::Duration;
+
+use tandem_backup::namespaces::{self, SHARED_NAME};
+use tandem_client::{Client, ClientCredentials, IdentityRole, block_on};
+use tandem_os::clock;
+use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+use tandem_protocol::message::{NamespaceRequest, SettingsRequest};
+use tandem_protocol::settings::{Namespace, NamespaceChange, Namespaces};
+use tandem_protocol::time::Span;
+
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::metaserver;
+
+/// A server that does not answer within this time is down, and gets the change when it returns.
+const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Resolves `--namespace`, which also works without a metaserver.
+pub fn keyspace(
+    client: &Client,
+    credentials: &ClientCredentials,
+    name: &str,
+    timeout: Duration,
+) -> Result<Keyspace, CommandError> {
+    if name == SHARED_NAME {
+        return Ok(Keyspace::Shared);
+    }
+    if credentials.identity.role != IdentityRole::Admin {
+        let message = "permission denied: --namespace needs an administrator; use --as with the \
+                       name of an [[admin]], or --cert with an admin's certificate";
+        return Err(CommandError::refused(message.to_owned()));
+    }
+    let all = namespaces::list(client, timeout)?;
+    Ok(Keyspace::Namespace(all.named(name).ok_or_else(|| unknown(name))?.0))
+}
+
+pub fn unknown(name: &str) -> CommandError {
+    let name = name.escape_debug();
+    CommandError::refused(format!("no namespace is named '{name}'; see `tandem namespace list`"))
+}
+
+/// The metaserver's latest revision.
+pub fn find(
+    context: &CommandContext,
+    name: &str,
+) -> Result<(NamespacePrefix, Namespace), CommandError> {
+    let all = metaserver::settings(context, SettingsRequest::Show)?.current.namespaces;
+    let (prefix, namespace) = all.named(name).ok_or_else(|| unknown(name))?;
+    Ok((prefix, namespace.clone()))
+}
+
+pub fn create(
+    context: &CommandContext,
+    id: NamespaceId,
+    is_sharded: bool,
+    namespace: Namespace,
+) -> Result<NamespacePrefix, CommandError> {
+    let all = apply(context, NamespaceChange::Create { id, is_sharded, namespace })?;
+    all.live.into_keys().find(|it| it.id() == id).map_or_else(metaserver::unexpected_response, Ok)
+}
+
+/// Stores the next revision of a namespace.
+pub fn update(
+    context: &CommandContext,
+    name: &str,
+    edit: impl FnOnce(&mut Namespace) -> Result<(), CommandError>,
+) -> Result<(), CommandError> {
+    let (prefix, mut namespace) = find(context, name)?;
+    edit(&mut namespace)?;
+    namespace.revision = namespace.revision.saturating_add(1);
+    apply(context, NamespaceChange::Update { prefix, namespace }).map(drop)
+}
+
+/// Returns once the running servers enforce the change, or at the timeout.
+pub fn apply(
+    context: &CommandContext,
+    change: NamespaceChange,
+) -> Result<Namespaces, CommandError> {
+    let current = metaserver::settings(context, SettingsRequest::Namespace(change))?.current;
+    let deadline = clock::now() + Span::from(context.timeout);
+    let is_pending = || {
+        let request = NamespaceRequest::List { known_version: u64::MAX };
+        let answers = block_on(context.client.ask_all_about_namespaces(request, SERVER_TIMEOUT));
+        answers.unwrap_or_default().iter().any(|answer| answer.version() < current.version)
+    };
+    while is_pending() && clock::now() < deadline {
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(current.namespaces)
+}

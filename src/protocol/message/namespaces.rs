@@ -1,0 +1,133 @@
+//! The messages about namespaces (rule 84). All require `FEATURE_NAMESPACES`.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::keyspace::NamespacePrefix;
+use crate::settings::{Namespace, NamespaceOptions, Namespaces, PasswordHash};
+use crate::types::KeySet;
+
+/// The password of a namespace, as an application sends it.
+#[derive(Clone, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespacePassword(Bytes);
+
+/// Any server answers these requests, so that applications can connect without a metaserver.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum NamespaceRequest {
+    /// Lets this connection use the namespace with this password. The client has found the password
+    /// in this `version` of the settings, or 0 if it does not know one.
+    LogIn { password: NamespacePassword, version: u64 },
+    /// The namespaces that this connection may use, if the settings are newer than this version.
+    List { known_version: u64 },
+}
+
+/// Each has the version of the responding process's settings.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum NamespaceAnswer {
+    Login { version: u64, hash: PasswordHash, found: Option<(NamespacePrefix, Namespace)> },
+    List { version: u64, namespaces: Namespaces },
+    Unchanged { version: u64 },
+}
+
+/// The bytes of a namespace's keys and values, not counting replication.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespaceSize {
+    pub bytes: u64,
+    /// The part that is in cache databases.
+    pub cache_bytes: u64,
+}
+
+/// What the applications of a namespace do, at one sidecar or at all.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespaceActivity {
+    pub connections: u64,
+    pub commands_per_second: u64,
+    pub errors_per_minute: u64,
+    pub slow_commands_per_minute: u64,
+}
+
+/// A namespace in `status`.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespaceStatus {
+    pub name: String,
+    /// `None` if it is sharded.
+    pub key_set: Option<KeySet>,
+    pub options: NamespaceOptions,
+    pub size: NamespaceSize,
+    pub activity: NamespaceActivity,
+}
+
+impl NamespacePassword {
+    /// Every password starts with this. A sidecar therefore never takes a wrong password of a
+    /// namespace for that of a user who needs none.
+    pub const PREFIX: &str = "tandem_";
+    pub const BYTES_MAX: usize = 512;
+
+    /// Returns `None` if no namespace can have this password.
+    #[must_use]
+    pub fn new(text: &[u8]) -> Option<NamespacePassword> {
+        let is_valid = text.starts_with(NamespacePassword::PREFIX.as_bytes())
+            && text.len() <= NamespacePassword::BYTES_MAX;
+        is_valid.then(|| NamespacePassword(Bytes::copy_from_slice(text)))
+    }
+
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for NamespacePassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("NamespacePassword").finish_non_exhaustive()
+    }
+}
+
+impl NamespaceAnswer {
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        let (NamespaceAnswer::Login { version, .. }
+        | NamespaceAnswer::List { version, .. }
+        | NamespaceAnswer::Unchanged { version }) = self;
+        *version
+    }
+}
+
+impl NamespaceSize {
+    #[must_use]
+    pub fn plus(self, other: NamespaceSize) -> NamespaceSize {
+        NamespaceSize {
+            bytes: self.bytes.saturating_add(other.bytes),
+            cache_bytes: self.cache_bytes.saturating_add(other.cache_bytes),
+        }
+    }
+
+    #[must_use]
+    pub fn minus(self, other: NamespaceSize) -> NamespaceSize {
+        NamespaceSize {
+            bytes: self.bytes.saturating_sub(other.bytes),
+            cache_bytes: self.cache_bytes.saturating_sub(other.cache_bytes),
+        }
+    }
+
+    /// Whether eviction cannot keep a namespace with these options below its size.
+    #[must_use]
+    pub fn fills(self, options: &NamespaceOptions) -> bool {
+        options.bytes_max.is_some_and(|max| self.bytes.saturating_sub(self.cache_bytes) >= max)
+    }
+}
+
+impl NamespaceActivity {
+    #[must_use]
+    pub fn plus(self, other: NamespaceActivity) -> NamespaceActivity {
+        let sum = |field: fn(NamespaceActivity) -> u64| field(self).saturating_add(field(other));
+        NamespaceActivity {
+            connections: sum(|it| it.connections),
+            commands_per_second: sum(|it| it.commands_per_second),
+            errors_per_minute: sum(|it| it.errors_per_minute),
+            slow_commands_per_minute: sum(|it| it.slow_commands_per_minute),
+        }
+    }
+}

@@ -1,0 +1,332 @@
+//! The namespaces of a cluster, which are a part of its versioned settings (rule 84).
+//!
+//! Invariant: a deleted namespace stays deleted. Its ID is kept forever, also through a merge with
+//! an older or a forked version.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::CacheRule;
+use crate::database::Database;
+use crate::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+use crate::mutants::{Mutant, planted};
+use crate::types::{Key, KeySet};
+
+/// The SHA-256 digest of a password. Passwords are random, so they need no salt or slow hash.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+pub struct PasswordHash(pub [u8; 32]);
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct Namespace {
+    pub name: String,
+    /// Increases with each change, and decides a merge.
+    pub revision: u64,
+    pub options: NamespaceOptions,
+    /// The newest is the last. There are several during a rotation.
+    pub passwords: Vec<PasswordHash>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespaceOptions {
+    /// The limit on the bytes of keys and values, not counting replication.
+    pub bytes_max: Option<u64>,
+    /// The databases whose keys may be evicted.
+    pub cache_databases: BTreeSet<u8>,
+    /// Whether `FLUSHDB` and `FLUSHALL` are allowed.
+    pub may_flush: bool,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct Namespaces {
+    pub live: BTreeMap<NamespacePrefix, Namespace>,
+    pub deleted: BTreeSet<NamespacePrefix>,
+}
+
+/// An administrator's request. Each is idempotent.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum NamespaceChange {
+    /// The administrator chooses the ID at random.
+    Create {
+        id: NamespaceId,
+        is_sharded: bool,
+        namespace: Namespace,
+    },
+    /// Replaces the namespace, if it is still at the revision before that of `namespace`.
+    Update {
+        prefix: NamespacePrefix,
+        namespace: Namespace,
+    },
+    Delete {
+        prefix: NamespacePrefix,
+    },
+}
+
+/// Why a `NamespaceChange` is refused.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum NamespaceError {
+    InvalidName,
+    NameTaken,
+    PasswordTaken,
+    PasswordCount,
+    NoSuchDatabase,
+    TooMany,
+    Deleted,
+    Conflict,
+    /// This server may run a version without namespaces.
+    ServerUnreachable(crate::types::ServerId),
+    OlderMetaserver(u16),
+}
+
+impl Default for NamespaceOptions {
+    fn default() -> NamespaceOptions {
+        NamespaceOptions { bytes_max: None, cache_databases: BTreeSet::new(), may_flush: true }
+    }
+}
+
+impl NamespaceOptions {
+    /// The prefixes of the stored keys of the cache databases.
+    pub fn cache_prefixes(&self, prefix: NamespacePrefix) -> impl Iterator<Item = Key> {
+        let database = move |number: &u8| Keyspace::Namespace(prefix).numbered(*number);
+        self.cache_databases.iter().filter_map(database).map(|it| it.key_prefix(&Key::new()))
+    }
+}
+
+impl Namespace {
+    pub const NAME_BYTES_MAX: usize = 63;
+    pub const PASSWORDS_MAX: usize = 2;
+
+    /// A name is a Redis user, and needs no escaping in a URL.
+    ///
+    /// # Errors
+    /// `NamespaceError::InvalidName`.
+    pub fn check_name(name: &str) -> Result<(), NamespaceError> {
+        let is_valid = name.len() <= Namespace::NAME_BYTES_MAX
+            && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it))
+            && name != "default";
+        if is_valid { Ok(()) } else { Err(NamespaceError::InvalidName) }
+    }
+}
+
+impl Namespaces {
+    pub const COUNT_MAX: usize = 10_000;
+
+    /// Whether the cluster has never had a namespace.
+    #[must_use]
+    pub fn is_unused(&self) -> bool {
+        self.live.is_empty() && self.deleted.is_empty()
+    }
+
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<(NamespacePrefix, &Namespace)> {
+        self.live.iter().find(|(_, it)| it.name == name).map(|(prefix, it)| (*prefix, it))
+    }
+
+    /// The cache databases of all namespaces. They have no sizes of their own.
+    pub fn cache_rules(&self) -> impl Iterator<Item = (Key, CacheRule)> {
+        let prefixes = self.live.iter().flat_map(|(prefix, it)| it.options.cache_prefixes(*prefix));
+        prefixes.map(|prefix| (prefix, CacheRule::default()))
+    }
+
+    /// `place` chooses the key set of a new namespace.
+    ///
+    /// # Errors
+    /// The change is refused, and has had no effect.
+    pub fn apply(
+        &mut self,
+        change: NamespaceChange,
+        place: impl FnOnce(&Namespaces) -> KeySet,
+    ) -> Result<(), NamespaceError> {
+        let (prefix, namespace) = match change {
+            NamespaceChange::Create { id, .. } if self.live.keys().any(|it| it.id() == id) => {
+                return Ok(());
+            }
+            NamespaceChange::Create { id, .. } if self.deleted.iter().any(|it| it.id() == id) => {
+                return Err(NamespaceError::Deleted);
+            }
+            NamespaceChange::Create { .. } if self.live.len() >= Namespaces::COUNT_MAX => {
+                return Err(NamespaceError::TooMany);
+            }
+            NamespaceChange::Create { id, is_sharded, namespace } => {
+                (NamespacePrefix::new(id, (!is_sharded).then(|| place(self))), namespace)
+            }
+            NamespaceChange::Update { prefix, namespace } => {
+                let current = self.live.get(&prefix).ok_or(NamespaceError::Deleted)?;
+                let is_next = current.revision.checked_add(1) == Some(namespace.revision);
+                if !is_next && *current != namespace {
+                    return Err(NamespaceError::Conflict);
+                }
+                (prefix, namespace)
+            }
+            NamespaceChange::Delete { prefix } => {
+                self.deleted.extend(self.live.remove(&prefix).map(|_| prefix));
+                return Ok(());
+            }
+        };
+        self.check(prefix, &namespace)?;
+        self.live.insert(prefix, namespace);
+        Ok(())
+    }
+
+    fn check(&self, prefix: NamespacePrefix, new: &Namespace) -> Result<(), NamespaceError> {
+        Namespace::check_name(&new.name)?;
+        let others = || self.live.iter().filter(|(it, _)| **it != prefix).map(|(_, it)| it);
+        Err(if others().any(|other| other.name == new.name) {
+            NamespaceError::NameTaken
+        } else if !(1..=Namespace::PASSWORDS_MAX).contains(&new.passwords.len()) {
+            NamespaceError::PasswordCount
+        } else if others().flat_map(|it| &it.passwords).any(|it| new.passwords.contains(it)) {
+            // A password alone identifies its namespace.
+            NamespaceError::PasswordTaken
+        } else if new.options.cache_databases.last().is_some_and(|it| *it >= Database::COUNT) {
+            NamespaceError::NoSuchDatabase
+        } else {
+            return Ok(());
+        })
+    }
+
+    /// Adds the deletions, the namespaces and the later revisions of another version. Returns
+    /// whether that changed anything.
+    pub fn merge(&mut self, other: &Namespaces) -> bool {
+        let before = self.clone();
+        if planted(Mutant::DeletedNamespaceReturns) {
+            self.deleted.retain(|prefix| !other.live.contains_key(prefix));
+        }
+        self.deleted.extend(&other.deleted);
+        self.live.retain(|prefix, _| !self.deleted.contains(prefix));
+        for (&prefix, theirs) in &other.live {
+            let is_newer = self.live.get(&prefix).is_none_or(|it| it.revision < theirs.revision);
+            if is_newer && !self.deleted.contains(&prefix) {
+                self.live.insert(prefix, self.without_collisions(prefix, theirs.clone()));
+            }
+        }
+        *self != before
+    }
+
+    /// Both sides of a fork may have used one name or password. No data is dropped for that.
+    fn without_collisions(&self, prefix: NamespacePrefix, mut adopted: Namespace) -> Namespace {
+        let original = adopted.clone();
+        for (_, other) in self.live.iter().filter(|(it, _)| **it != prefix) {
+            if other.name == adopted.name {
+                adopted.name = format!("recovered-{}", prefix.id());
+            }
+            adopted.passwords.retain(|password| !other.passwords.contains(password));
+        }
+        adopted.revision = adopted.revision.saturating_add((adopted != original).into());
+        adopted
+    }
+
+    /// Lines for the log, which name the namespaces that differ in `after`.
+    #[must_use]
+    pub fn describe_changes(&self, after: &Namespaces) -> Vec<String> {
+        let deleted = self.live.iter().filter(|(prefix, _)| !after.live.contains_key(prefix));
+        let deleted = deleted.map(|(_, it)| format!("namespace {} deleted", it.name));
+        let changed = after.live.iter().filter_map(|(prefix, new)| match self.live.get(prefix) {
+            None => Some(format!("namespace {} created", new.name)),
+            Some(old) => (old != new).then(|| format!("namespace {} changed", new.name)),
+        });
+        deleted.chain(changed).collect()
+    }
+}
+
+impl fmt::Display for NamespaceError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            NamespaceError::InvalidName => write!(
+                f,
+                "the name of a namespace has up to {} letters, digits, '-', '_' and '.', starts \
+                 with a letter or a digit, and is not `default`",
+                Namespace::NAME_BYTES_MAX
+            ),
+            NamespaceError::NameTaken => f.write_str("a namespace with this name exists already"),
+            NamespaceError::PasswordTaken => f.write_str("another namespace has this password"),
+            NamespaceError::PasswordCount => f.write_str("a namespace has one or two passwords"),
+            NamespaceError::NoSuchDatabase => {
+                write!(f, "a namespace has the databases 0 to {}", Database::COUNT - 1)
+            }
+            NamespaceError::TooMany => {
+                write!(
+                    f,
+                    "the cluster has {} namespaces, which is the limit",
+                    Namespaces::COUNT_MAX
+                )
+            }
+            NamespaceError::Deleted => f.write_str("the namespace has been deleted"),
+            NamespaceError::Conflict => {
+                f.write_str("another command has just changed the namespace; retry")
+            }
+            NamespaceError::ServerUnreachable(server) => write!(
+                f,
+                "the first namespace needs the version of every running server, and server {} is \
+                 not connected; start or remove it",
+                server.0
+            ),
+            NamespaceError::OlderMetaserver(id) => {
+                write!(f, "metaserver {id} runs an older version: upgrade it first")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    //! Goal: names and passwords are unique, and no retry or merge undoes a deletion or a change.
+    //! Method: changes of two copies of a small registry.
+
+    use super::*;
+
+    pub(crate) fn namespace(name: &str, password: u8) -> Namespace {
+        let passwords = vec![PasswordHash([password; 32])];
+        Namespace { name: name.to_owned(), revision: 0, options: Default::default(), passwords }
+    }
+
+    pub(crate) fn prefix(id: u8) -> NamespacePrefix {
+        NamespacePrefix::new(NamespaceId([id; 6]), Some(KeySet(1)))
+    }
+
+    fn apply(all: &mut Namespaces, change: NamespaceChange) -> Result<(), NamespaceError> {
+        all.apply(change, |_| KeySet(1))
+    }
+
+    fn create(all: &mut Namespaces, id: u8, namespace: Namespace) -> Result<(), NamespaceError> {
+        apply(all, NamespaceChange::Create { id: prefix(id).id(), is_sharded: false, namespace })
+    }
+
+    #[test]
+    fn changes_are_idempotent_and_keep_names_and_passwords_unique() {
+        let all = &mut Namespaces::default();
+        assert_eq!([1, 1].map(|id| create(all, id, namespace("shop", 1))), [Ok(()); 2]);
+        assert_eq!(create(all, 2, namespace("shop", 2)), Err(NamespaceError::NameTaken));
+        assert_eq!(create(all, 2, namespace("blog", 1)), Err(NamespaceError::PasswordTaken));
+        for name in ["", "default", "-a", "a:b", "a@b", "é", &"a".repeat(64)] {
+            assert_eq!(create(all, 2, namespace(name, 2)), Err(NamespaceError::InvalidName));
+        }
+        let mut update = |password| {
+            let namespace = Namespace { revision: 1, ..namespace("shop", password) };
+            apply(all, NamespaceChange::Update { prefix: prefix(1), namespace })
+        };
+        assert_eq!([2, 2, 3].map(&mut update), [Ok(()), Ok(()), Err(NamespaceError::Conflict)]);
+        assert_eq!(apply(all, NamespaceChange::Delete { prefix: prefix(1) }), Ok(()));
+        assert_eq!(create(all, 1, namespace("shop", 1)), Err(NamespaceError::Deleted));
+    }
+
+    #[test]
+    fn a_merge_keeps_the_deletions_and_the_namespaces_of_both_sides() {
+        let mut old = Namespaces::default();
+        old.live.extend([(prefix(1), namespace("shop", 1)), (prefix(2), namespace("blog", 2))]);
+        let (mut new, mut fork) = (old.clone(), old.clone());
+        apply(&mut new, NamespaceChange::Delete { prefix: prefix(1) }).expect("it exists");
+        new.live.insert(prefix(2), Namespace { revision: 1, ..namespace("blog", 3) });
+        new.live.insert(prefix(3), namespace("wiki", 4));
+        assert!(!new.clone().merge(&old));
+        assert!(old.merge(&new) && old == new);
+
+        fork.live.insert(prefix(4), namespace("wiki", 4));
+        assert!(new.merge(&fork) && !new.merge(&fork));
+        let recovered = new.named("recovered-040404040404").expect("it is renamed");
+        assert_eq!((recovered.0, recovered.1.passwords.len(), new.live.len()), (prefix(4), 0, 3));
+    }
+}

@@ -1,0 +1,75 @@
+//! Namespaces: their changes, logins, sizes and activity.
+
+use super::*;
+use crate::keyspace::{NamespaceId, NamespacePrefix};
+use crate::row::FormatVersion;
+use crate::settings::{
+    Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces, PasswordHash,
+    SettingsError, VersionedSettings,
+};
+
+pub(super) fn all() -> Vec<(&'static str, Message)> {
+    let (id, hash, version) = (NamespaceId([1; 6]), PasswordHash([2; 32]), 3);
+    let prefix = NamespacePrefix::new(id, Some(KeySet(4)));
+    let options =
+        NamespaceOptions { bytes_max: Some(5), cache_databases: [6].into(), may_flush: true };
+    let shop = Namespace {
+        name: "a".to_owned(),
+        revision: 7,
+        options: options.clone(),
+        passwords: vec![hash],
+    };
+    let deleted = [NamespacePrefix::new(NamespaceId([8; 6]), None)].into();
+    let namespaces = Namespaces { live: [(prefix, shop.clone())].into(), deleted };
+    let settings = VersionedSettings {
+        format: FormatVersion::V3,
+        namespaces: namespaces.clone(),
+        ..Default::default()
+    };
+    let password = NamespacePassword::new(b"tandem_a").expect("it has the prefix");
+    let size = NamespaceSize { bytes: 9, cache_bytes: 10 };
+    let activity = NamespaceActivity {
+        connections: 1,
+        commands_per_second: 2,
+        errors_per_minute: 3,
+        slow_commands_per_minute: 4,
+    };
+    let status = NamespaceStatus { name: "a".to_owned(), key_set: None, options, size, activity };
+    let overview = Box::new(Overview { namespaces: vec![status], ..Overview::default() });
+    let report =
+        SidecarRequest::Namespaces { id: SidecarId(1), activity: vec![(prefix, activity)] };
+    let reported =
+        Box::new(SidecarAnswer::Namespaces { registration: 1, sizes: vec![(prefix, 2)] });
+    let refusal =
+        ClusterRefusal::Settings(SettingsError::Namespace(NamespaceError::OlderMetaserver(2)));
+    let change =
+        |it| Message::ClusterRequest(ClusterRequest::Settings(SettingsRequest::Namespace(it)));
+    let request = |it| Message::ClusterRequest(ClusterRequest::Namespaces(it));
+    let answer = |it| Message::ClusterAnswer(ClusterAnswer::Namespaces(Box::new(it)));
+    vec![
+        (
+            "namespace.create",
+            change(NamespaceChange::Create { id, is_sharded: true, namespace: shop.clone() }),
+        ),
+        ("namespace.update", change(NamespaceChange::Update { prefix, namespace: shop.clone() })),
+        ("namespace.delete", change(NamespaceChange::Delete { prefix })),
+        ("namespace.refused", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
+        ("namespace.log_in", request(NamespaceRequest::LogIn { password, version })),
+        ("namespace.list", request(NamespaceRequest::List { known_version: version })),
+        (
+            "namespace_answer.login",
+            answer(NamespaceAnswer::Login { version, hash, found: Some((prefix, shop)) }),
+        ),
+        ("namespace_answer.list", answer(NamespaceAnswer::List { version, namespaces })),
+        ("namespace_answer.unchanged", answer(NamespaceAnswer::Unchanged { version })),
+        (
+            "to_server.settings_with_namespaces",
+            Message::ToServer(ToServer::Settings(settings.into())),
+        ),
+        ("to_server.full_namespaces", Message::ToServer(ToServer::FullNamespaces([prefix].into()))),
+        ("to_meta.namespace_sizes", Message::ToMeta(ToMeta::NamespaceSizes(vec![(prefix, size)]))),
+        ("sidecar.namespaces", Message::ClusterRequest(ClusterRequest::Sidecar(report))),
+        ("sidecar_answer.namespaces", Message::ClusterAnswer(ClusterAnswer::Sidecar(reported))),
+        ("overview.namespaces", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),
+    ]
+}
