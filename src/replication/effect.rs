@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
 use tandem_protocol::key_counts::KeyCounts;
-use tandem_protocol::keyspace::NamespacePrefix;
+use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
     Command, DedupSnapshot, FromExecutor, PeerMessage, RecordedOutcome, RegistrationDelayReason,
@@ -67,6 +67,8 @@ pub struct ScriptRun {
     pub ticket: u64,
     /// The client, whose permissions the driver checks for each step.
     pub client: LinkId,
+    /// The driver limits the executors that one namespace can occupy.
+    pub keyspace: Keyspace,
 }
 
 /// The limits of one page of a range read.

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{
     BATCH_STEPS_MAX, Batch, Condition, DeclineReason, FromExecutor, Only, Outcome, Refusal,
     SCRIPT_KEYS_MAX, ScriptResult, Step, StepAction, StepBoundary, ToExecutor,
@@ -75,12 +76,13 @@ impl Primary {
         }
         let message = ToExecutor::Run(call.program.clone());
         let client = queued.handle.link;
+        let keyspace = command.batch.keys().next().map(|it| Keyspace::of(it)).unwrap_or_default();
         let progress = BatchProgress { has_started: true, ..BatchProgress::new(start, &queued) };
         let loaded_rows = rows.as_slice().len();
         let ticket =
             self.requests.tasks.latch(Task::suspended(queued, rows, progress), loaded_rows);
         let number = ctx.counters.next_script();
-        let run = ScriptRun { set: state.set, ticket: ticket.0, number, client };
+        let run = ScriptRun { set: state.set, ticket: ticket.0, number, client, keyspace };
         self.script_task(ticket).2.script = Some(Box::new(ScriptProgress {
             run,
             deadline: ctx.now + SCRIPT_TIMEOUT,

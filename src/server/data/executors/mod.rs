@@ -7,6 +7,7 @@
 
 mod affinity;
 mod process;
+mod shares;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -19,11 +20,12 @@ use tandem_protocol::message::{DeclineReason, FromExecutor, ScriptResult, ToExec
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Value;
 use tandem_replication::effect::{ScriptRun, WorkerInput};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use self::process::ExecutorProcess;
+use self::shares::ExecutorShares;
 use super::access::Authorizer;
 use super::thread::WorkerDriver;
 
@@ -51,8 +53,7 @@ pub struct ScriptExecutors {
 }
 
 struct ExecutorPool {
-    /// A run holds a permit while it has an executor.
-    permits: Semaphore,
+    shares: ExecutorShares,
     idle: RefCell<Vec<ExecutorProcess>>,
     /// When the latest start failed, unless a later one has succeeded.
     start_failed_at: Cell<Option<Time>>,
@@ -73,7 +74,7 @@ impl ScriptExecutors {
     pub fn new(count: usize) -> ScriptExecutors {
         let pool = (count > 0).then(|| {
             let (idle, start_failed_at) = Default::default();
-            Rc::new(ExecutorPool { permits: Semaphore::new(count), idle, start_failed_at })
+            Rc::new(ExecutorPool { shares: ExecutorShares::new(count), idle, start_failed_at })
         });
         ScriptExecutors { pool, runs: BTreeMap::new(), program_bytes: 0 }
     }
@@ -141,7 +142,7 @@ impl RunTask {
         let _permit = tokio::select! {
             biased;
             _ = self.inbox.recv() => return,
-            permit = pool.permits.acquire() => permit,
+            permit = pool.shares.acquire(self.run.keyspace) => permit,
             () = sleep(WAIT_TIMEOUT) => {
                 let declined = ScriptResult::Declined(DeclineReason::Unavailable);
                 return self.report(FromExecutor::Ended(declined));
