@@ -10,6 +10,7 @@ use tandem_protocol::keyspace::{Keyspace, NamespacePrefix, unqualify};
 use tandem_protocol::message::{NamespaceAnswer, NamespaceRequest};
 use tandem_protocol::settings::{Namespace, Namespaces};
 use tandem_protocol::system::PageKey;
+use tandem_protocol::text;
 use tandem_protocol::types::Key;
 
 use crate::BackupError;
@@ -46,6 +47,11 @@ pub fn list(client: &Client, timeout: Duration) -> Result<Namespaces, BackupErro
         NamespaceAnswer::List { namespaces, .. } => namespaces,
         _ => Namespaces::default(),
     })
+}
+
+/// A stored key for a message, without the prefix of its namespace.
+pub(crate) fn quoted_key(key: &[u8]) -> String {
+    text::in_quotes(&unqualify(&Key::copy_from_slice(key)))
 }
 
 pub(crate) fn saved(namespaces: Namespaces) -> Vec<SavedNamespace> {

@@ -13,10 +13,11 @@ use tandem_protocol::time::Span;
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::metaserver;
+use crate::{metaserver, status};
 
 /// A server that does not answer within this time is down, and gets the change when it returns.
 const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Resolves `--namespace`, which also works without a metaserver.
@@ -40,7 +41,30 @@ pub fn keyspace(
 
 pub fn unknown(name: &str) -> CommandError {
     let name = name.escape_debug();
-    CommandError::refused(format!("no namespace is named '{name}'; see `tandem namespace list`"))
+    CommandError::refused(format!(
+        "no namespace is named '{name}'; see `tandem namespace list`, or create it first"
+    ))
+}
+
+/// The options of the namespace that `--namespace` selects.
+pub fn selected(context: &CommandContext) -> Result<Option<Namespace>, CommandError> {
+    let Keyspace::Namespace(prefix) = context.keyspace else { return Ok(None) };
+    Ok(namespaces::list(&context.client, context.timeout)?.live.remove(&prefix))
+}
+
+/// Administrators can write beyond a namespace's size, but its application cannot. Only the
+/// metaserver knows the sizes, and without it nothing is checked.
+pub fn require_space(context: &CommandContext) -> Result<(), CommandError> {
+    let Some(Namespace { name, .. }) = selected(context)? else { return Ok(()) };
+    let overview = block_on(status::fetch(context, STATUS_TIMEOUT));
+    let mut all = overview.iter().flat_map(|it| &it.namespaces);
+    if all.any(|it| it.name == name && it.size.fills(&it.options)) {
+        return Err(CommandError::refused(format!(
+            "the namespace {name} is full, so its application could not write; run `tandem \
+             namespace set {name} --size SIZE` first"
+        )));
+    }
+    Ok(())
 }
 
 /// The metaserver's latest revision.

@@ -4,9 +4,9 @@ use std::io::Write;
 
 use serde_json::{Map, Value};
 use tandem_protocol::collections::ValueKind;
-use tandem_protocol::text;
 
 use super::ExportError;
+use crate::namespaces::quoted_key;
 use crate::text::{LineFormat, counted};
 use crate::transfer::json;
 use crate::transfer::list::ListingError;
@@ -34,7 +34,7 @@ impl CollectionFilter {
         Err(BackupError::local(format!(
             "the export is incomplete: {} is a {kind}, which only JSON can represent; add -o json, \
              or omit collections with --strings-only",
-            text::in_quotes(key)
+            quoted_key(key)
         )))
     }
 
@@ -55,7 +55,7 @@ pub fn write_collection(
     json::print(out, fields, collection).map_err(|error| match error {
         ListingError::Output(error) => error.into(),
         ListingError::Collection(error) => {
-            let message = format!("the {} {} {error}", collection.kind, text::in_quotes(key));
+            let message = format!("the {} {} {error}", collection.kind, quoted_key(key));
             BackupError::refused(message).into()
         }
     })

@@ -12,10 +12,10 @@ use tandem_os::clock;
 use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 
 use super::{CollectionFilter, ExportError, write_collection};
+use crate::namespaces::quoted_key;
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
 use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_reserved};
@@ -135,7 +135,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         }
         if version.ttl_ms.is_some() || version.lease.is_some() {
             self.ttl_warning.get_or_insert_with(|| {
-                let key = text::in_quotes(key);
+                let key = quoted_key(key);
                 format!("omitted all TTLs, such as that of {key}: only -o json includes TTLs")
             });
         }
@@ -175,7 +175,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
             Downloaded::Absent => {}
             Downloaded::Changed => {
                 self.missing += 1;
-                let key = text::in_quotes(key);
+                let key = quoted_key(key);
                 self.context.frontend.warn(&format!("omitted {key}: it changed during every read"));
             }
         }

@@ -16,6 +16,7 @@ use std::ops::ControlFlow;
 
 use tandem_client::engine::BatchOutcome;
 use tandem_client::{Error, ErrorKind, Expect, Unknown};
+use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::message::{
     Batch, Command, Condition, LeaseKind, Only, Outcome, Reply, Requirement, Step, StepAction,
     StepResult,
@@ -297,7 +298,7 @@ impl KeyRestore {
     }
 
     fn unexpected_answer(&self) -> Error {
-        let what = format!("restore of {}", tandem_protocol::text::escaped(&self.key));
+        let what = format!("restore of {}", tandem_protocol::text::escaped(&unqualify(&self.key)));
         Error::Unknown { what, why: Unknown::Misfit }
     }
 }

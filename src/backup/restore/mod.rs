@@ -115,14 +115,15 @@ impl<'a> Restore<'a> {
             return Err(refusal);
         }
         for saved in missing {
+            let name = &saved.namespace.name;
             if options.dry_run {
-                let name = &saved.namespace.name;
                 frontend.warn(&format!(
                     "the namespace {name} would be created; its keys are not counted"
                 ));
             } else {
                 let created = Keyspace::Namespace(create(&saved)?);
                 restore.point.keyspaces.0.insert(Keyspace::Namespace(saved.prefix), created);
+                frontend.warn(&format!("created the namespace {name}"));
             }
         }
         restore.keys = validation::check(context, &session, &restore.selection())?;
@@ -156,9 +157,10 @@ impl<'a> Restore<'a> {
         let Restore { context, options, point, target, .. } = self;
         let signals = context.frontend.catch_signals();
         let signals = signals.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
-        for prefix in self.prefixes.iter().filter(|_| options.replaces && !options.dry_run) {
-            let deleted = namespaces::delete_keys(&context.session(), prefix);
-            deleted.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
+        let mut deleted = 0;
+        for prefix in self.prefixes.iter().filter(|_| options.replaces) {
+            let count = namespaces::delete_keys(&context.session(), prefix, options.dry_run);
+            deleted += count.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
         }
         let rate = options.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });
         let limits = &context.limits;
@@ -185,7 +187,7 @@ impl<'a> Restore<'a> {
                 RestoreWriter::new(&session, &leases, &shared).restore(selection, file, progress)
             })
         });
-        shared.finish()
+        shared.finish().map(|summary| RestoreSummary { deleted, ..summary })
     }
 
     fn selection(&self) -> RestoreSelection<'_> {

@@ -38,6 +38,11 @@ pub(super) fn plan(
         }
         match current.live.keys().find(is_same).copied().or_else(|| Some(current.named(name)?.0)) {
             Some(prefix) => {
+                if prefix.id() != namespace.prefix.id() {
+                    context.frontend.warn(&format!(
+                        "the namespace {name} exists already, and keeps its password and options"
+                    ));
+                }
                 map.0.insert(Keyspace::Namespace(namespace.prefix), Keyspace::Namespace(prefix));
             }
             None => missing.push(namespace.clone()),
@@ -46,8 +51,13 @@ pub(super) fn plan(
     Ok((map, missing))
 }
 
-/// For `--replace`.
-pub(super) fn delete_keys(session: &Session, prefix: &Key) -> Result<(), BackupError> {
+/// For `--replace`. Returns the number of keys, and a dry run only counts them.
+pub(super) fn delete_keys(
+    session: &Session,
+    prefix: &Key,
+    dry_run: bool,
+) -> Result<u64, BackupError> {
+    let mut count = 0;
     let mut scan = session.scan_keys(prefix.clone(), ScanOptions::default());
     loop {
         let mut deletes = Vec::new();
@@ -57,8 +67,11 @@ pub(super) fn delete_keys(session: &Session, prefix: &Key) -> Result<(), BackupE
             deletes.push(Operation::Delete { key: found.key });
         }
         if deletes.is_empty() {
-            return Ok(());
+            return Ok(count);
         }
-        block_on(session.batch(deletes)).into_iter().try_for_each(|answer| answer.map(drop))?;
+        count += deletes.len() as u64;
+        if !dry_run {
+            block_on(session.batch(deletes)).into_iter().try_for_each(|answer| answer.map(drop))?;
+        }
     }
 }

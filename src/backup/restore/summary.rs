@@ -28,6 +28,8 @@ impl KeyAndByteCount {
 
 #[derive(Default)]
 pub struct RestoreSummary {
+    /// The keys that `--replace` has deleted first.
+    pub deleted: u64,
     pub created: KeyAndByteCount,
     pub overwritten: KeyAndByteCount,
     pub unchanged: KeyAndByteCount,

@@ -16,7 +16,6 @@ use tandem_client::engine::{BatchOutcome, CommandPipeline, EngineError};
 use tandem_client::{Error, Session};
 use tandem_os::clock;
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::text;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, Value};
 
@@ -28,6 +27,7 @@ use super::selection::{LatestKeyVersion, RestoreSelection};
 use super::summary::{IncompleteRestore, RestoreSummary};
 use crate::file::BackupBlock;
 use crate::manifest::ManifestKeySet;
+use crate::namespaces::quoted_key;
 use crate::partial_index::PartialIndex;
 use crate::row::SavedRow;
 use crate::transfer::local::CollectionView;
@@ -166,7 +166,7 @@ impl<'a> RestoreWriter<'a> {
         self.summary.unknown += unanswered.count() as u64;
         for PendingCollection { key, .. } in &self.collections {
             self.summary.unknown += 1;
-            self.shared.frontend.warn(&format!("{} may be incomplete", text::in_quotes(key)));
+            self.shared.frontend.warn(&format!("{} may be incomplete", quoted_key(key)));
         }
         self.shared.summary.lock().unwrap_or_else(PoisonError::into_inner).merge(self.summary);
         // The failure of the last key in flight is noticed only here.

@@ -11,6 +11,7 @@ use tandem_server::process::inherited;
 use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::namespaces;
 use crate::parser::globals::GlobalOptions;
 use crate::parser::redis::SourceTlsArgs;
 use crate::parser::values::duration;
@@ -90,6 +91,7 @@ impl ClientTask for CutoverTask {
         // The end of an SSH session must not leave the source between two steps.
         inherited::ignore_hangup().map_err(signal_error)?;
         let CutoverTask(server, options) = self;
+        namespaces::require_space(context)?;
         let (paused_ms, text) = match cutover::run(&context.for_backup(), server, *options)? {
             CutoverOutcome::Completed { paused } => {
                 let ms = paused.as_millis() as u64;

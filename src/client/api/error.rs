@@ -333,7 +333,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
     match refusal {
         Refusal::PermissionDenied | Refusal::CertificateRevoked => f.write_str(
             "permission denied; an administrator can grant this client access under [access] in \
-             cluster.toml, unless the client is revoked",
+             cluster.toml, unless the client is revoked, or its namespace or password is gone",
         ),
         Refusal::QuotaExceeded => f.write_str(
             "storage quota exceeded; delete keys, or ask an administrator to raise the size of the \

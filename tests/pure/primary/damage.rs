@@ -3,9 +3,10 @@
 //! Method: the only replica has a damaged range that ends at a row of the lease index.
 
 use tandem_protocol::damage::{DamagedRange, DamagedRanges, KeyRange};
+use tandem_protocol::keyspace::NAMESPACES_END;
 use tandem_protocol::message::Refusal;
 use tandem_protocol::row::{Expiration, LeaseId};
-use tandem_protocol::system::{IndexEntry, SYSTEM_END};
+use tandem_protocol::system::IndexEntry;
 use tandem_replication::effect::StoreEffect;
 
 use super::*;
@@ -37,7 +38,7 @@ fn a_refused_range_read_does_not_reveal_an_index_row() {
         keys_only: false,
         may_skip: false,
     };
-    assert_eq!(resume_after(scan), Some(Key::from_static(SYSTEM_END)));
+    assert_eq!(resume_after(scan), Some(Key::from_static(NAMESPACES_END)));
     assert_eq!(resume_after(Command::LeaseKeys { set, lease, after: None }), None);
     let rows = Command::ScanRows { set, after: None, items_max, bytes_max, may_skip: false };
     assert_eq!(resume_after(rows), Some(row.row_key()), "a backup may read all keys");

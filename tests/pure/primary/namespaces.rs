@@ -3,6 +3,7 @@
 //! Method: three namespaces and a shared key in one key set.
 
 use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+use tandem_protocol::system::IndexEntry;
 
 use super::*;
 
@@ -57,6 +58,8 @@ fn a_purge_deletes_only_the_keys_of_deleted_namespaces() {
     node.run_until(|node| counts(node)[1] == 0);
     node.input(WorkerInput::DeletedNamespaces([1, 2, 3].map(prefix).into()));
     node.run_until(|node| counts(node) == [0; 3]);
-    assert_eq!(node.count_rows(0, b""), 1, "no index row is left");
+    let mut rows = node.store.range(KeySet(0), b"", None, PageLimits::ALL).records;
+    rows.retain(|row| IndexEntry::decode(&row.key, &Default::default()).is_some());
+    assert_eq!(rows, [], "no index row is left");
     assert!(node.stored(&key(0, 0)).is_some());
 }

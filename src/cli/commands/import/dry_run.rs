@@ -4,11 +4,13 @@ use indicatif::HumanBytes;
 use serde_json::json;
 use tandem_backup::import::{self, ImportOptions};
 use tandem_migration::assess::{self, Assessment};
+use tandem_protocol::settings::Namespace;
 use tandem_server::Exit;
 
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::namespaces;
 use crate::output::counted;
 
 #[derive(Debug)]
@@ -24,6 +26,12 @@ impl ClientTask for DryRunTask {
         let assessment = source.map(|source| assess::run(&source.server, context.timeout));
         let Assessment { mut problems, mut notes } = assessment.unwrap_or_default();
         let preview = import::preview(&context.for_backup(), &self.0)?;
+        if let Some(Namespace { name, options, .. }) = namespaces::selected(context)?
+            && let Some(size) = options.bytes_max.filter(|size| preview.bytes >= *size)
+        {
+            let lines = if options.cache_databases.is_empty() { &mut problems } else { &mut notes };
+            lines.push(format!("the keys exceed the {} of the namespace {name}", HumanBytes(size)));
+        }
         let mut count = problems.len() as u64;
         if self.0.skips_unsupported {
             notes.extend(preview.problems);

@@ -11,7 +11,7 @@ use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::namespaces;
 
-/// Copy the shared keyspace, a database or another namespace into a namespace.
+/// Copy a keyspace or one of its databases into a namespace.
 ///
 /// Stop the application first, because the copy is not a snapshot. The source is not changed.
 #[derive(Debug, clap::Args)]
@@ -42,11 +42,11 @@ impl ClientTask for Args {
         let CommandContext { client, credentials, timeout, .. } = context;
         let find = |name| namespaces::keyspace(client, credentials, name, *timeout);
         let (source, keyspace) = (find(&self.from)?, find(&self.name)?);
-        if source == keyspace {
-            return Err(CommandError::usage("--from names the target itself".to_owned()));
-        }
         let from = self.database.and_then(|number| source.numbered(number));
         let to = self.to_database.or(self.database).and_then(|number| keyspace.numbered(number));
+        if source == keyspace && from == to {
+            return Err(CommandError::usage("--from names the target itself".to_owned()));
+        }
         let target = BackupContext { keyspace, ..context.for_backup() };
         if !self.over && target.count_keys(to)? > 0 {
             let message =

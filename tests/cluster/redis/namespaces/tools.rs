@@ -1,6 +1,7 @@
 //! Goal: each tool reads and writes exactly one namespace, and a backup has all of them.
 //! Method: two namespaces and the shared keyspace with the same names, compared by their dumps.
 
+use std::net::TcpListener;
 use std::time::SystemTime;
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Integer, Null};
@@ -8,7 +9,7 @@ use tandem_os::clock;
 
 use super::super::users::KEYS;
 use super::super::{TIMEOUT, assert_error, start_sidecar, text};
-use super::{admin, create, log_in, show};
+use super::{admin, create, log_in, show, until_shown};
 use crate::cluster::backup::archive::{
     archiving_until, restore_ordered, stop_cleanly, verified_ranges,
 };
@@ -68,6 +69,29 @@ fn keys_move_between_keyspaces_by_export_import_and_copy() {
     admin(&cluster, "namespace copy one --database 7 --to-database 0");
     assert_eq!(target.pipeline(&["DBSIZE", "GET string"]), [Integer(6), text("shared")]);
     cluster.run("ops", &["namespace", "copy", "one"]).assert_code(5);
+    admin(&cluster, "namespace copy one --from one --database 0 --to-database 1");
+    assert_eq!(target.pipeline(&["SELECT 1", "DBSIZE"]), [ok(), Integer(6)]);
+
+    let refused = cluster.run("ops", &["export", "--namespace", "one"]);
+    assert!(refused.stderr.contains(" is a ") && !refused.stderr.contains("x00"), "{refused:?}");
+}
+
+#[test]
+fn a_migration_reports_a_namespace_that_is_too_small() {
+    let (cluster, _sidecar) = start_sidecar(1, &[]);
+    create(&cluster, "tiny --size 1KiB");
+    let file = cluster.directory().join("keys.tsv");
+    std::fs::write(&file, format!("key\t{}\n", "x".repeat(2_000))).expect("it is writable");
+    let import = ["import", path_text(&file), "--namespace", "tiny"];
+    let preview = cluster.run("ops", &[&import[..], &["--dry-run"]].concat()).assert_code(2);
+    assert!(preview.stdout.contains("problem: the keys exceed"), "{preview:?}");
+
+    cluster.run_ok("ops", &import);
+    until_shown(&cluster, "tiny", |shown| shown["bytes"].as_u64() > Some(2_000));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let source = format!("redis://{}", listener.local_addr().expect("it is bound"));
+    let refused = cluster.run("ops", &["cutover", &source, "--namespace", "tiny"]).assert_code(5);
+    assert!(refused.stderr.contains("tiny is full"), "{refused:?}");
 }
 
 #[test]
@@ -128,6 +152,11 @@ fn a_backup_restores_all_namespaces_with_their_passwords_but_no_deleted_one() {
         &["admin", "restore", backup, "--namespace", "other", "--from-namespace", "shop"],
     );
     assert_eq!(content(&mut other), content(&mut sources[0]));
+    other.pipeline(&["FLUSHALL", "FUNCTION FLUSH", "SET precious 1"]);
+    let replace =
+        format!("admin restore {backup} --namespace other --from-namespace shop --replace");
+    assert!(admin(&target, &format!("{replace} --dry-run")).contains("deleted first: 1 key\n"));
+    assert_eq!(other.ask(&["DBSIZE"]), Integer(1));
     assert_error(&restored.connect().ask(&["AUTH", &passwords[0]]), "WRONGPASS");
 }
 

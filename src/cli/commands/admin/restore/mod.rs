@@ -112,7 +112,11 @@ impl CliCommand for Args {
         let is_shared = globals.namespace.as_deref().is_none_or(|name| name == SHARED_NAME);
         if is_shared && self.replace || globals.namespace.is_none() && self.from_namespace.is_some()
         {
-            return Err("--replace and --from-namespace need --namespace".to_owned());
+            return Err(
+                "--replace and --from-namespace need --namespace, and --replace cannot be \
+                        used for the shared keyspace"
+                    .to_owned(),
+            );
         }
         let (from_namespace, replaces) =
             (self.from_namespace.or(globals.namespace.clone()), self.replace);

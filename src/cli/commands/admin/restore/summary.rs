@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use tandem_backup::restore::{
     IncompleteRestore, KeyAndByteCount, Restore, RestoreOptions, RestoreSummary, SkipReason,
 };
+use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::print_stderr;
@@ -38,6 +39,9 @@ pub(super) fn print(
         result["dry_run"] = restore.dry_run.into();
         counts.iter().for_each(|(name, count)| result[*name] = count_json(*count));
         result["skipped_keys"] = summary.skipped_keys.iter().map(skipped_json).collect();
+        if restore.replaces {
+            result["deleted_keys"] = summary.deleted.into();
+        }
         if let Some(raised) = revisions_raised {
             result["revisions_above_backup"] = raised.into();
         }
@@ -57,6 +61,9 @@ pub(super) fn print(
         output::line(format_args!("dry run: {keys} would be restored{at}"))?;
     } else {
         output::line(format_args!("{keys} restored{at} in {}", counted(writes, "write")))?;
+    }
+    if restore.replaces {
+        output::line(format_args!("  deleted first: {}", counted(summary.deleted, "key")))?;
     }
     if restore.dry_run || restored.keys > summary.created.keys || summary.skipped.keys > 0 {
         for (name, KeyAndByteCount { keys, bytes }) in counts {
@@ -78,7 +85,7 @@ fn list_skipped(skipped: &[(Key, SkipReason)]) {
             SkipReason::NameTaken => "it is the name of a lease, and is already in use",
             SkipReason::LeaseRevoked => "its lease was revoked during the restore",
         };
-        print_stderr(format_args!("tandem: skipped {}: {reason}", text::escaped(key)));
+        print_stderr(format_args!("tandem: skipped {}: {reason}", text::escaped(&unqualify(key))));
     }
     if let more @ 1.. = skipped.len().saturating_sub(LISTED_MAX) {
         let more = counted(more, "more key");
