@@ -523,6 +523,12 @@ mutants! {
         "the TTL clock starts from the wall clock of the first server that registers";
     DeletedNamespaceReturns "deleted-namespace-returns"
         "settings from a server that was down bring a deleted namespace back";
+    OlderNamespaceWins "older-namespace-wins"
+        "settings from a server that was down bring a retired password back";
+    PurgeMissesLateWrite "purge-misses-late-write"
+        "a key that commits after the purge of its deleted namespace stays";
+    NamespaceFeedsSplit "namespace-feeds-split"
+        "each channel of a namespace has its own watch, so that messages overtake each other";
     VotesBeforeSync "votes-before-sync"
         "a metaserver reports a promise or a snapshot that it has not synced";
     PreVoteSkipped "pre-vote-skipped"

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use futures_util::future::BoxFuture;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Batch, ClusterAnswer, ClusterRequest, Command, ScriptCall, SidecarRequest,
+    Batch, ClusterAnswer, ClusterRequest, Command, NamespaceRequest, ScriptCall, SidecarRequest,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
@@ -19,7 +19,7 @@ use tandem_session::session::SessionCallOutcome;
 use tokio::sync::oneshot;
 
 use super::alarms::Alarms;
-use super::mailbox::{EventLoopMessage, MailboxCloseGuard};
+use super::mailbox::{ClusterRequestRoute, EventLoopMessage, MailboxCloseGuard};
 use crate::engine::pipeline::{ActivePipelines, PipelineIndex, TaggedCommand};
 use crate::{AskError, Client, ClientOptions, Endpoint, TIMEOUT};
 
@@ -39,6 +39,14 @@ pub trait SimulatedSession {
     fn ask(
         &mut self,
         request: SidecarRequest,
+        reply: oneshot::Sender<Result<ClusterAnswer, AskError>>,
+    );
+
+    /// Like `ask`, for a request that a server answers.
+    fn ask_server(
+        &mut self,
+        server: ServerId,
+        request: NamespaceRequest,
         reply: oneshot::Sender<Result<ClusterAnswer, AskError>>,
     );
 
@@ -132,6 +140,12 @@ impl SimulatedEventLoop {
                     reply,
                     ..
                 } => session.ask(request, reply),
+                EventLoopMessage::ClusterRequest {
+                    request: ClusterRequest::Namespaces(request),
+                    route: ClusterRequestRoute::Worker(worker),
+                    reply,
+                    ..
+                } => session.ask_server(worker.server, request, reply),
                 EventLoopMessage::View { reply, .. } => drop(reply.send(Ok(self.view.clone()))),
                 EventLoopMessage::Alarm { at, ring } => self.alarms.add(at, ring),
                 EventLoopMessage::Spawn { task } => session.spawn(task),

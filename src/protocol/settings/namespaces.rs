@@ -198,7 +198,8 @@ impl Namespaces {
         self.deleted.extend(&other.deleted);
         self.live.retain(|prefix, _| !self.deleted.contains(prefix));
         for (&prefix, theirs) in &other.live {
-            let is_newer = self.live.get(&prefix).is_none_or(|it| it.revision < theirs.revision);
+            let is_newer = self.live.get(&prefix).is_none_or(|it| it.revision < theirs.revision)
+                || planted(Mutant::OlderNamespaceWins);
             if is_newer && !self.deleted.contains(&prefix) {
                 self.live.insert(prefix, self.without_collisions(prefix, theirs.clone()));
             }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tandem_protocol::collections::glob;
 use tandem_protocol::database::{Database, DatabaseNumber};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::system::NotificationKind;
 use tandem_protocol::types::{Key, KeySet};
@@ -75,6 +76,9 @@ impl Topic {
         let sources = self.narrowest_sources(partitioner, channels);
         let keyspace = channels.keyspace();
         let Some(set) = partitioner.sole_key_set(keyspace.prefix()) else { return sources };
+        if planted(Mutant::NamespaceFeedsSplit) {
+            return sources;
+        }
         let kind = match sources.iter().any(|source| source.scope.has_key_events()) {
             true => NotificationKind::AllEvents,
             false => NotificationKind::AllMessages,

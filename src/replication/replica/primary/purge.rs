@@ -8,6 +8,7 @@
 //! Nothing here is durable, because each new primary starts with a pass.
 
 use tandem_protocol::keyspace::Keyspace;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Row, RowChange};
 use tandem_protocol::system::SYSTEM_END;
 use tandem_protocol::time::{Span, Time};
@@ -69,6 +70,7 @@ impl NamespacePurge {
         }
         if !ctx.policy.deleted_namespaces.is_empty()
             && entry.changes().any(|change| change.value.is_some() && is_deleted(ctx, change.key))
+            && !planted(Mutant::PurgeMissesLateWrite)
         {
             self.repeat(ctx);
         }

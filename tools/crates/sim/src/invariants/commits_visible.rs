@@ -15,6 +15,7 @@ use tandem_protocol::types::{Key, KeySet, Position};
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
+use crate::oracle::state::is_within;
 use crate::oracle::{Fact, GroundTruth, OperationEnd, OperationId};
 
 #[derive(Clone, Debug, Default)]
@@ -86,7 +87,7 @@ impl CommitsVisible {
     ) -> Vec<(Key, TransactionNonce)> {
         let is_read = |key: &Key| match command {
             Command::Scan { prefix, after, .. } => {
-                key.starts_with(prefix) && after.as_ref().is_none_or(|after| after < key)
+                is_within(key, prefix) && after.as_ref().is_none_or(|after| after < key)
             }
             Command::Count { database, .. } => {
                 !is_functions_key(key) && database.is_none_or(|it| it == Database::split(key).0)

@@ -1,10 +1,11 @@
 //! A key expires at its deadline, by the TTL clock of the server that acts on it (rule 43).
 //!
-//! A primary deletes a key on its own only if the key is due, attached to a lease, or in a cache
-//! (rule 71), and no server returns a key that was due when the request arrived. Every row with an
-//! expiration has its index row. `quiescent` checks that every key that is due is eventually
-//! deleted.
+//! A primary deletes a key on its own only if the key is due, attached to a lease, in a cache
+//! (rule 71), or in a deleted namespace (rule 84). No server returns a key that was due when the
+//! request arrived. Every row with an expiration has its index row. `quiescent` checks that every
+//! key that is due is eventually deleted.
 
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::row::{Expiration, RowChange};
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::time::Time;
@@ -40,7 +41,9 @@ impl Invariant for ExpiresOnTime {
                 Expiration::At(deadline) => entry.clock.is_some_and(|now| now < deadline),
                 Expiration::WithLease(_) => false,
             });
-            if is_early && !(truth.has_caches && is_in_cache(&row.key)) {
+            let is_purged = NamespacePrefix::split(&row.key)
+                .is_some_and(|(prefix, _)| truth.deleted_namespaces.contains(&prefix));
+            if is_early && !is_purged && !(truth.has_caches && is_in_cache(&row.key)) {
                 return Err(format!("deletes {:?} early: {:?}", row.key, before.keys[&row.key]));
             }
         }

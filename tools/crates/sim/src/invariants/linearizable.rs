@@ -25,7 +25,7 @@ use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
 
 use super::Invariant;
 use crate::oracle::semantics::{fits, script};
-use crate::oracle::state::State;
+use crate::oracle::state::{State, is_within};
 use crate::oracle::{Committed, Fact, GroundTruth, OperationEnd, OperationId, WriteId};
 
 /// An operation that completed with a reply.
@@ -393,7 +393,7 @@ impl Linearizable {
                 *after = Some(cut.clone());
             }
             let passed = state.keys.keys().filter(is_after).filter(|key| *key <= cut);
-            let mut missed = Vec::from_iter(passed.filter(|key| key.starts_with(prefix)));
+            let mut missed = Vec::from_iter(passed.filter(|key| is_within(key, prefix)));
             let mut state = state.clone();
             let later = truth.writes_after(*set, position.revision());
             later.take_while(|(revision, _)| revision.op <= latest).any(|(revision, write)| {

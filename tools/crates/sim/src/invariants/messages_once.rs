@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::system::ResidentKey;
+use tandem_protocol::system::{NotificationKind, ResidentKey};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision};
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
-use crate::oracle::state::messages_of;
+use crate::oracle::state::{is_message, is_within, messages_of};
 use crate::oracle::{Fact, GroundTruth, OperationEnd, OperationId};
 
 #[derive(Clone, Debug, Default)]
@@ -28,23 +28,33 @@ impl Invariant for MessagesOnce {
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
-            // The empty prefix watches keys instead, which `redis-cache-fresh` checks.
             Fact::Invoked {
                 operation,
                 command: &Command::Watch { set, after: Some(after), ref prefix, .. },
                 ..
-            } if !prefix.is_empty() => {
+            } => {
                 self.polls.insert(operation, (set, after.revision(), prefix.clone()));
             }
             Fact::Ended { operation, ending, .. } => {
+                // Other prefixes watch keys, which `redis-cache-fresh` checks.
                 if let Some((set, after, prefix)) = self.polls.remove(&operation)
+                    && let Some((kind, name)) = NotificationKind::split(&prefix)
                     && let OperationEnd::Done(Reply::Events { position, events, .. }) = ending
                 {
                     let entries =
                         truth.writes_after(set, after).take_while(|it| it.0 <= position.revision());
+                    let is_due = |key: &Key| {
+                        NotificationKind::split(key).is_some_and(|(row, channel)| {
+                            kind.includes(row) && is_within(channel, name)
+                        })
+                    };
                     let messages = entries.flat_map(|(_, it)| &it.messages);
-                    let due = Vec::from_iter(messages.filter(|it| it.key.starts_with(&prefix)));
-                    let delivered = events.iter().map(|it| (&it.key, &it.value));
+                    let due = Vec::from_iter(messages.filter(|it| is_due(&it.key)));
+                    // A watch of key events also gets those, and the changes.
+                    let has_key_events = kind.includes(NotificationKind::KeyEvents);
+                    let delivered =
+                        events.iter().filter(|it| !has_key_events || is_message(&it.key));
+                    let delivered = delivered.map(|it| (&it.key, &it.value));
                     if !delivered.eq(due.iter().map(|it| (&it.key, &it.value))) {
                         return Err(format!(
                             "{set} delivered {events:?} after {after:?}, instead of {due:?}"

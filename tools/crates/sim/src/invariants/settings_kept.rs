@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::settings::VersionedSettings;
+use tandem_protocol::keyspace::NamespacePrefix;
+use tandem_protocol::settings::{Namespace, VersionedSettings};
 
 pub const NAME: &str = "settings-kept";
 
@@ -16,6 +17,12 @@ pub struct SettingsKept {
     history: BTreeMap<u64, BTreeSet<String>>,
     /// Entries that the operator has tried to remove.
     removals: BTreeSet<String>,
+}
+
+/// Each password of a namespace is an entry, and a live namespace has at least one.
+pub fn entries_of(prefix: NamespacePrefix, namespace: &Namespace) -> impl Iterator<Item = String> {
+    let id = prefix.id();
+    namespace.passwords.iter().map(move |it| format!("namespace {id} with {}", it.0.escape_ascii()))
 }
 
 impl SettingsKept {
@@ -42,7 +49,9 @@ impl SettingsKept {
             return Ok(());
         }
         let revoked = written.revocations.certificates.keys().map(ToString::to_string);
-        let entries: BTreeSet<_> = revoked.chain(written.settings.identities.clone()).collect();
+        let namespaces = written.namespaces.live.iter().flat_map(|(at, it)| entries_of(*at, it));
+        let entries: BTreeSet<_> =
+            revoked.chain(written.settings.identities.clone()).chain(namespaces).collect();
         let last = self.history.values().next_back().cloned().unwrap_or_default();
         if let Some(lost) = last.difference(&entries).find(|it| !self.removals.contains(*it)) {
             return Err(format!("version {version} lacks {lost}, which was never removed"));

@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::row::{RowChange, StoredValue};
@@ -60,6 +61,11 @@ struct Cursor {
 
 /// A change in the order of delivery.
 type Change<'a> = (Revision, &'a [u8], Option<&'a Value>);
+
+/// All watchers of a world are in the shared keyspace, and must get no key of a namespace.
+fn covers(scope: &WatchScope, key: &[u8]) -> bool {
+    scope.contains(key) && Keyspace::of(key) == Keyspace::Shared
+}
 
 fn delivered_value(row: &RowChange) -> Option<&Value> {
     row.value.as_ref().map(|value| visible_value(row.kind, value))
@@ -134,7 +140,7 @@ impl Delivered {
             for (key, row) in truth.state_at(set, position.revision()).keys {
                 let StoredValue { value, revision, kind, .. } = row;
                 let value = visible_value(kind, &value).clone();
-                if lists && scope.contains(&key) {
+                if lists && covers(scope, &key) {
                     unlisted.insert(key.clone(), (set, Record { key, value, revision }));
                 }
             }
@@ -150,10 +156,10 @@ impl Delivered {
         let ResidentKey::IntentPart(nonce, _) = entry.deleted_intents().next()? else {
             return None;
         };
-        entry.changes.iter().find(|row| self.scope.contains(&row.key))?;
+        entry.changes.iter().find(|row| covers(&self.scope, &row.key))?;
         let state = truth.state_at(set, revision);
         let mut keys = state.parts(nonce).flat_map(|(_, part)| part.exclusive());
-        Some(keys.any(|key| self.scope.contains(key)))
+        Some(keys.any(|key| covers(&self.scope, key)))
     }
 
     fn check_start(&self, truth: &GroundTruth) -> Result<(), String> {
@@ -187,7 +193,7 @@ impl Delivered {
         intents.iter().any(|(key, part)| {
             let &ResidentKey::IntentPart(nonce, _) = key else { return false };
             !intents.contains_key(&ResidentKey::IntentPart(nonce, 0))
-                && part.exclusive().any(|key| self.scope.contains(key))
+                && part.exclusive().any(|key| covers(&self.scope, key))
         })
     }
 
@@ -277,7 +283,7 @@ impl Delivered {
                 // A watch that starts among the versions of an entry would miss some.
                 None => true,
             };
-            last.chain(superseded).filter(|it| self.scope.contains(it.1) && is_new(it)).min()
+            last.chain(superseded).filter(|it| covers(&self.scope, it.1) && is_new(it)).min()
         })
     }
 }

@@ -14,9 +14,10 @@ pub mod semantics;
 pub mod state;
 pub mod uploads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{Batch, BatchRole, ChangeEvent, Command, Outcome, Reply, Request};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::records::ExitKind;
@@ -125,6 +126,8 @@ pub enum Fact<'a> {
     OnlyCrashes,
     /// A server has learned the rules of `is_in_cache`.
     CachesDefined,
+    /// An operator has asked for the deletion.
+    NamespaceDeleted(NamespacePrefix),
     /// A primary assigned the op of an entry when its TTL clock showed `clock`.
     Logged {
         set: KeySet,
@@ -408,6 +411,7 @@ pub struct GroundTruth {
     pub primary_acked: BTreeMap<(KeySet, Position), Committed>,
     pub commits: Commits,
     pub has_caches: bool,
+    pub deleted_namespaces: BTreeSet<NamespacePrefix>,
     /// The runs that have finished, by their program and their replies.
     pub scripts: BTreeMap<(Value, Value), Vec<ScriptTrace>>,
 }
@@ -501,6 +505,7 @@ impl GroundTruth {
                 traces.push(trace.clone());
             }
             Fact::CachesDefined => self.has_caches = true,
+            Fact::NamespaceDeleted(prefix) => self.deleted_namespaces.extend([prefix]),
             Fact::KeptForRecovery { process, set, lost, loss_epoch } => {
                 let ancestor =
                     Revision { loss_epoch: lost, op: self.replica(process, set).applied };

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use tandem_protocol::collections::{CollectionSummary, PageNumber, Subtree};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{LeaseState, Outcome, SetRevision, TransactionNonce};
 use tandem_protocol::row::{Expiration, LeaseId, RowChange, StoredValue};
@@ -174,9 +175,17 @@ pub fn user_changes(intent: &Intent) -> impl Iterator<Item = &RowChange> {
 
 /// The published messages among the rows of an entry or an intent.
 pub fn messages_of(rows: &[RowChange]) -> impl Iterator<Item = &RowChange> {
-    rows.iter().filter(|it| {
-        matches!(NotificationKind::split(&it.key), Some((NotificationKind::Message, _)))
-    })
+    rows.iter().filter(|it| is_message(&it.key))
+}
+
+pub fn is_message(key: &[u8]) -> bool {
+    use NotificationKind::{Message, ShardMessage};
+    matches!(NotificationKind::split(key), Some((Message | ShardMessage, _)))
+}
+
+/// Whether a scan of `prefix` covers `key`. It stays in one keyspace (rule 83).
+pub fn is_within(key: &[u8], prefix: &[u8]) -> bool {
+    key.starts_with(prefix) && Keyspace::of(key) == Keyspace::of(prefix)
 }
 
 /// The version rows among the rows of an entry or an intent.

@@ -82,6 +82,8 @@ named_enum! {
         Damage = "damage",
         /// Some faults outlast the others, and the cluster must recover in spite of them.
         Liveness = "liveness",
+        /// An operator creates, changes and deletes namespaces, which Redis clients use meanwhile.
+        Namespaces = "namespaces",
     }
 }
 
@@ -136,10 +138,10 @@ impl Features {
             Feature::Images | Feature::Damage => share / 2,
             _ => share,
         };
-        // Liveness follows the fault phase, and has its own generator so as not to change it.
+        // These have their own generator, so that they do not change the rest of a seed's world.
         let mut own = Rng::new(rng.clone().next_u64() ^ u64::from_be_bytes(*b"liveness"));
         let is_drawn = |feature: &Feature| match feature {
-            Feature::Liveness => own.chance(500_000),
+            Feature::Liveness | Feature::Namespaces => own.chance(500_000),
             _ => rng.chance(share_of(*feature)),
         };
         Feature::ALL.into_iter().filter(is_drawn).collect()

@@ -161,7 +161,9 @@ pub fn simulate_with(
     let has_bulk_writes = has(Feature::Staging);
     let bulk_writes = has_bulk_writes.then(|| Rng::new(seed.rotate_left(41) ^ 0x6275_6c6b));
     world.fault_state = Some(FaultState { bulk_writes, ..FaultState::default() });
-    if has(Feature::Settings) || has(Feature::Moves) || has(Feature::Replication) {
+    let has_namespaces = has(Feature::Redis) && has(Feature::Namespaces);
+    if has(Feature::Settings) || has(Feature::Moves) || has(Feature::Replication) || has_namespaces
+    {
         world.use_cluster_settings();
     }
     world.use_registration_faults(seed);

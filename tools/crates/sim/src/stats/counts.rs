@@ -176,6 +176,12 @@ named_enum! {
         RedisFunctionCalls = "redis_function_calls",
         /// Subscribers that another sidecar counted.
         RedisSubscribersCounted = "redis_subscribers_counted",
+        /// Events of a namespace that a client received after an earlier one.
+        RedisOrderedEvents = "redis_ordered_events",
+        /// Namespaces that were empty after they had been deleted and created again.
+        RedisNamespacesReplaced = "redis_namespaces_replaced",
+        /// Keys of deleted namespaces that a primary deleted.
+        PurgedKeys = "purged_keys",
         /// Replies to `KEYS`, `RANDOMKEY` and `DBSIZE`, and complete iterations of `SCAN`.
         RedisListings = "redis_listings",
         /// Keys that a full primary let the consumer of a queue write.

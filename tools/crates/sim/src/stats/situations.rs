@@ -2,6 +2,7 @@
 //! at which the driver may inject a fault.
 
 use tandem_protocol::collections::CollectionId;
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{
     BatchRole, Command, LeaseAction, LeaseState, Outcome, Reply, ReservationUse,
 };
@@ -106,6 +107,9 @@ impl World {
             match before.keys.get(&row.key).map(|it| it.expiration) {
                 Some(Expiration::At(deadline)) if entry.clock.is_none_or(|now| deadline <= now) => {
                     self.counts.add(Count::ExpiredKeys, 1)
+                }
+                Some(_) if NamespacePrefix::split(&row.key).is_some() => {
+                    self.counts.add(Count::PurgedKeys, 1)
                 }
                 Some(Expiration::At(_) | Expiration::Never) => {
                     self.counts.add(Count::EvictedKeys, 1)

@@ -153,7 +153,15 @@ impl World {
         self.cluster_settings.as_mut()?.caches.get_mut(&server)
     }
 
+    /// The settings that a running server has.
+    #[must_use]
+    pub fn settings_of(&self, server: ServerId) -> Option<&VersionedSettings> {
+        self.alive_at(Node::Server(server))?;
+        self.cluster_settings.as_ref()?.caches.get(&server)?.get()
+    }
+
     pub(crate) fn report_settings(&mut self, server: ServerId) {
+        self.pass_deleted_namespaces(server);
         let message = self.settings_cache(server).map(|it| it.report());
         if let Some((link, message)) = self.meta_link(server).zip(message) {
             self.send(link, Node::Server(server), Channel::Control, Payload::ToMeta(message));
@@ -165,13 +173,14 @@ impl World {
         if let Some(cache) = self.settings_cache(server) {
             cache.accept(cluster, offered);
         }
+        self.pass_deleted_namespaces(server);
     }
 
     pub(crate) fn wipe_settings(&mut self, server: ServerId) {
         self.settings_cache(server).map(std::mem::take);
     }
 
-    fn settings_check(&mut self) -> Option<&mut SettingsKept> {
+    pub(super) fn settings_check(&mut self) -> Option<&mut SettingsKept> {
         self.cluster_settings.as_mut()?.check.as_mut()
     }
 

@@ -8,6 +8,7 @@ pub(crate) mod cluster_settings;
 mod effects;
 pub mod event_queue;
 pub mod executors;
+mod namespaces;
 pub mod node;
 pub(crate) mod processes;
 
@@ -344,7 +345,7 @@ impl World {
     }
 
     /// All servers, whether they run or not.
-    pub(crate) fn server_ids(&self) -> Vec<ServerId> {
+    pub fn server_ids(&self) -> Vec<ServerId> {
         self.servers.keys().copied().collect()
     }
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, join5};
+use futures_util::future::{join, join_all, join5};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
 use tandem_protocol::limits::INLINE_BYTES_MIN;
@@ -27,6 +27,8 @@ use super::connection::Connection;
 use super::import::{self, SharedSource};
 use super::ledger::{Broken, Ledger, Push, WriteOutcome};
 use super::listings;
+use super::namespaces;
+use super::operator::Operator;
 use super::reports::Reports;
 use super::sidecar::Listener;
 use super::users;
@@ -96,6 +98,8 @@ pub struct Round {
     pub has_staging: bool,
     pub has_users: bool,
     pub has_draining: bool,
+    pub has_namespaces: bool,
+    pub operator: Rc<RefCell<Operator>>,
     pub reports: Rc<RefCell<Reports>>,
     pub listeners: Rc<RefCell<Vec<Listener>>>,
     pub ledger: Rc<RefCell<Ledger>>,
@@ -203,8 +207,9 @@ impl Round {
         let caching = caching::run(&self, Rng::new(common_seed.rotate_left(32)));
         let users = users::run(&self, Rng::new(common_seed.rotate_left(16)));
         let listings = listings::run(&self, Rng::new(common_seed.rotate_left(8)));
-        let (_, imported, (), users, listed) =
-            join5(join_all(clients), import, caching, users, listings).await;
+        let tenants = join(users, namespaces::run(&self, Rng::new(common_seed.rotate_left(24))));
+        let (_, imported, (), (users, namespaces), listed) =
+            join5(join_all(clients), import, caching, tenants, listings).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
@@ -216,6 +221,7 @@ impl Round {
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
         let result = self.ledger.borrow().check(&snapshot).and(imported).and(users).and(listed);
+        let result = result.and(namespaces);
         self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
         self.ledger.borrow_mut().final_check = Some(result);
     }

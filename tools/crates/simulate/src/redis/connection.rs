@@ -47,6 +47,18 @@ impl Connection {
         let _ = self.stream.write_all(&bytes).await;
     }
 
+    /// Reads up to the end of `end`, for replies in RESP3. None if the connection was closed.
+    pub async fn receive_through(&mut self, end: &str) -> Option<String> {
+        loop {
+            if let Some(at) = self.received.windows(end.len()).position(|it| it == end.as_bytes()) {
+                return Some(
+                    String::from_utf8_lossy(&self.received.split_to(at + end.len())).into(),
+                );
+            }
+            (self.stream.read_buf(&mut self.received).await.ok()? > 0).then_some(())?;
+        }
+    }
+
     /// Reads the replies to `text`, and returns the last. None if the connection was closed.
     pub async fn receive(&mut self, text: &str) -> Option<Frame> {
         let mut missing = text.lines().count();

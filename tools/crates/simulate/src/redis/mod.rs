@@ -16,6 +16,8 @@ mod executors;
 mod import;
 mod ledger;
 mod listings;
+mod namespaces;
+mod operator;
 mod reports;
 mod session;
 mod sidecar;
@@ -39,6 +41,7 @@ use clients::Round;
 use executors::Executors;
 use import::SharedSource;
 use ledger::Ledger;
+use operator::Operator;
 use reports::Reports;
 use sidecar::{Listener, Sidecar};
 use tasks::Tasks;
@@ -72,6 +75,8 @@ pub fn application(seed: u64, features: Features) -> Box<dyn Application> {
         has_staging,
         has_users: features.has(Feature::Users),
         has_draining: features.has(Feature::Draining),
+        has_namespaces: features.has(Feature::Namespaces),
+        operator: Rc::default(),
         reports: Rc::default(),
         sidecars: Vec::new(),
         executors: Executors::default(),
@@ -100,6 +105,8 @@ struct Hosts {
     has_staging: bool,
     has_users: bool,
     has_draining: bool,
+    has_namespaces: bool,
+    operator: Rc<RefCell<Operator>>,
     reports: Rc<RefCell<Reports>>,
     sidecars: Vec<Sidecar>,
     executors: Executors,
@@ -126,6 +133,9 @@ impl Application for RedisApplication {
             self.runtime.block_on(async {
                 tokio::time::advance(elapsed.into()).await;
                 hosts.reports.borrow_mut().follow_metaserver(world);
+                if hosts.has_namespaces {
+                    hosts.operator.borrow_mut().run(world);
+                }
                 hosts.restart_sidecars(world, elapsed >= TICK);
                 hosts.start_round(world);
                 hosts.run(world).await;
@@ -152,7 +162,7 @@ impl Application for RedisApplication {
             return Err(format!("the Redis clients of round {} never finish", self.hosts.rounds));
         }
         self.hosts.sidecars.drain(..).for_each(|sidecar| sidecar.crash(world));
-        Ok(())
+        world.purge_obstacle().map_or(Ok(()), Err)
     }
 }
 
@@ -177,7 +187,7 @@ impl Hosts {
                 world,
                 session,
                 self.source.clone(),
-                self.has_users,
+                (self.has_users, self.has_namespaces),
                 &mut self.rng,
             ));
             *self.listeners.borrow_mut() = self.sidecars.iter().map(Sidecar::listener).collect();
@@ -201,6 +211,8 @@ impl Hosts {
             has_staging: self.has_staging,
             has_users: self.has_users,
             has_draining: self.has_draining,
+            has_namespaces: self.has_namespaces,
+            operator: self.operator.clone(),
             reports: self.reports.clone(),
             listeners,
             ledger: self.ledger.clone(),
@@ -263,6 +275,7 @@ mod tests {
     //! Method: a few seeds with few other features, each run twice.
 
     use tandem_sim::SimulationOptions;
+    use tandem_sim::random::features::Feature::{Draining, Namespaces, Space, Staging, Users};
     use tandem_sim::stats::counts::Counts;
 
     use super::*;
@@ -279,8 +292,8 @@ mod tests {
         let options_of = |seed| {
             let more: &[Feature] = match seed {
                 1..=4 => &[],
-                5..=8 => &[Feature::Staging],
-                _ => &[Feature::Staging, Feature::Users, Feature::Space, Feature::Draining],
+                5..=8 => &[Staging],
+                _ => &[Staging, Users, Space, Draining, Namespaces],
             };
             SimulationOptions { with: options.with | more.iter().copied().collect(), ..options }
         };

@@ -8,9 +8,12 @@ use std::collections::BTreeSet;
 use futures_util::future::BoxFuture;
 use tandem_client::engine::{SimulatedEventLoop, SimulatedSession};
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Command, Grant, Refusal, ScriptCall, SidecarRequest,
+    Batch, BatchCommand, BatchRole, ClusterAnswer, Command, Grant, NamespaceRequest, Refusal,
+    ScriptCall, SidecarRequest,
 };
+use tandem_protocol::settings::{ConnectionLogins, NamespaceDirectory};
 use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
 use tandem_session::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_session::session::{NotDoneReason, SessionCallOutcome};
 use tandem_sim::clients::transactions::HostFaults;
@@ -18,6 +21,7 @@ use tandem_sim::oracle::OperationId;
 use tandem_sim::{ClientId, World};
 
 use super::ledger::Ledger;
+use super::operator::hash;
 use super::reports::{AnswerSender, Reports};
 use super::tasks::Tasks;
 
@@ -30,6 +34,7 @@ pub struct WorldSession<'a> {
     pub reports: &'a RefCell<Reports>,
     pub tasks: &'a Tasks,
     pub staged_commits: &'a mut BTreeSet<u64>,
+    pub logins: &'a mut ConnectionLogins,
     pub denied: DeniedOperations,
 }
 
@@ -100,6 +105,18 @@ impl SimulatedSession for WorldSession<'_> {
 
     fn ask(&mut self, request: SidecarRequest, reply: AnswerSender) {
         self.reports.borrow_mut().receive(self.user, request, reply);
+    }
+
+    fn ask_server(&mut self, server: ServerId, request: NamespaceRequest, reply: AnswerSender) {
+        let Some(settings) = self.world.settings_of(server) else { return };
+        let directory = NamespaceDirectory::new(settings);
+        let answer = match request {
+            NamespaceRequest::LogIn { password, version } => {
+                self.logins.log_in(&directory, hash(password.as_bytes()), version)
+            }
+            NamespaceRequest::List { known_version } => self.logins.list(&directory, known_version),
+        };
+        drop(reply.send(Ok(ClusterAnswer::Namespaces(Box::new(answer)))));
     }
 
     fn abandon(&mut self, operation: u64) {

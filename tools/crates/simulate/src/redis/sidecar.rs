@@ -9,6 +9,7 @@ use futures_util::future::join3;
 use tandem_client::engine::SimulatedEventLoop;
 use tandem_client::{Client, Limits};
 use tandem_protocol::message::Grant;
+use tandem_protocol::settings::ConnectionLogins;
 use tandem_protocol::time::Span;
 use tandem_redis::{
     ClientSocketAddresses, ClientStreamHalves, DEFAULT_SCRIPT_TIME, DEFAULT_USER, RespServer,
@@ -45,6 +46,8 @@ pub struct Sidecar {
     listener: Listener,
     /// The operations in flight that commit staged transactions.
     staged_commits: BTreeSet<u64>,
+    /// The passwords that it has presented. All servers share them.
+    logins: ConnectionLogins,
 }
 
 struct UserClient {
@@ -61,7 +64,7 @@ impl Sidecar {
         world: &World,
         session: ClientId,
         source: SharedSource,
-        has_users: bool,
+        (has_users, has_namespaces): (bool, bool),
         rng: &mut Rng,
     ) -> Sidecar {
         let view = world.meta.running.as_ref().expect("the metaserver runs").view.clone();
@@ -80,6 +83,7 @@ impl Sidecar {
         let users = has_users.then(|| {
             USERS.map(|user| user_of(user, connect(user, users::access().enforced_for(user))))
         });
+        let namespace_client = has_namespaces.then(|| connect(DEFAULT_USER, None));
         let timeout = Span::from_millis(*rng.pick(&TIMEOUTS_MS).expect("there are choices"));
         let options = SidecarOptions {
             password: None,
@@ -106,10 +110,17 @@ impl Sidecar {
             let (shared, mut inboxes) = SharedSidecar::new(options, None);
             let server = RespServer::new(shared.clone(), client.clone());
             let register = async {
-                let Some(users) = users else { return };
+                if users.is_none() && !has_namespaces {
+                    return;
+                }
                 let location = SidecarLocation { host: String::new(), address: String::new() };
                 shared.register(location, identity_of(client)).await;
-                shared.set_users(users.into()).await;
+                if let Some(client) = namespace_client {
+                    shared.enable_namespaces(Box::new(move |_| Ok(client.clone())));
+                }
+                if let Some(users) = users {
+                    shared.set_users(users.into()).await;
+                }
             };
             let accept = async {
                 while let Some((stream, is_serving)) = accepted.recv().await {
@@ -124,7 +135,15 @@ impl Sidecar {
             };
             join3(server.run(inboxes.remove(0)), register, accept).await;
         });
-        Sidecar { session, timeout, tasks, clients, listener, staged_commits: BTreeSet::new() }
+        Sidecar {
+            session,
+            timeout,
+            tasks,
+            clients,
+            listener,
+            staged_commits: BTreeSet::new(),
+            logins: ConnectionLogins::default(),
+        }
     }
 
     pub fn listener(&self) -> Listener {
@@ -181,6 +200,7 @@ impl Sidecar {
                 reports,
                 tasks: &self.tasks,
                 staged_commits: &mut self.staged_commits,
+                logins: &mut self.logins,
                 denied: DeniedOperations::default(),
             };
             event_loop.run(&mut session);

@@ -8,6 +8,7 @@ pub mod script;
 mod step;
 
 use tandem_protocol::database::{Database, is_functions_key};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{
     Action, ChangeEvent, Command, CurrentValue, Expect, KeyUpdate, Only, Outcome, Rejection, Reply,
     Requirement, Update, UpdateOutcome,
@@ -18,7 +19,7 @@ use tandem_protocol::system::{
 };
 use tandem_protocol::types::{Change, Expiry, Key, Record, Revision, Value, Written};
 
-use super::state::{Committed, State};
+use super::state::{Committed, State, is_within};
 
 /// The result of a write operation.
 #[derive(Debug)]
@@ -88,7 +89,10 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
         }
         (Command::Count { database, .. }, Reply::Count { keys, .. }) => {
             let is_counted = |key: &&Key| {
-                !is_functions_key(key) && database.is_none_or(|it| it == Database::split(key).0)
+                !is_functions_key(key)
+                    && database.map_or(Keyspace::of(key) == Keyspace::Shared, |it| {
+                        it == Database::split(key).0
+                    })
             };
             state.keys.keys().filter(is_counted).count() as u64 == *keys
         }
@@ -363,7 +367,7 @@ fn is_page(
     records: &[ScannedKey],
     more: bool,
 ) -> bool {
-    let inside = |key: &Key| key.starts_with(prefix) && after.is_none_or(|after| after < key);
+    let inside = |key: &Key| is_within(key, prefix) && after.is_none_or(|after| after < key);
     let rows = state.keys.iter().filter(|(key, _)| inside(key));
     let mut there = rows.map(|(key, row)| {
         let (value, kind) = match keys_only {

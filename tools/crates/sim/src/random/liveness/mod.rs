@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::types::{KeySet, Member, ServerId};
 
 use self::probe::{Access, AvailabilityProbe};
 use super::driver::RandomDriver;
@@ -45,6 +45,8 @@ struct Observations {
     probe: AvailabilityProbe,
     /// The members of each key set whose disks had a complete replica when the faults began.
     holders: BTreeMap<KeySet, Vec<ServerId>>,
+    /// The members of each key set when the faults began.
+    members: BTreeMap<KeySet, Vec<Member>>,
     /// The last request for the status.
     status_request: u64,
 }
@@ -62,8 +64,10 @@ impl RandomDriver<'_> {
         let configurations = self.world.truth.configurations.iter();
         let holders = configurations.map(|(&set, it)| (set, self.world.members_with_data(set, it)));
         let holders = holders.collect();
+        let configurations = self.world.truth.configurations.iter();
+        let members = configurations.map(|(&set, it)| (set, it.members().collect())).collect();
         let probe = AvailabilityProbe::new(&mut self.world);
-        let mut seen = Observations { probe, holders, status_request: 0 };
+        let mut seen = Observations { probe, holders, members, status_request: 0 };
         self.revert_moves();
 
         let faults = self.world.lasting_faults().to_vec();
@@ -120,7 +124,13 @@ fn disaster_in_progress(world: &World) -> Option<String> {
 
 impl Observations {
     fn prospects(&self, world: &World) -> impl Iterator<Item = (KeySet, Prospect)> {
-        self.holders.iter().map(|(&set, holders)| (set, liveness::prospect(world, set, holders)))
+        self.holders.iter().map(|(&set, holders)| {
+            // A primary that has been resynced since does not know what an earlier member has
+            // missed. That member then needs a full copy, and the space for it (rule 80).
+            let knows_changes =
+                self.members[&set].contains(&world.truth.configurations[&set].primary);
+            (set, liveness::prospect(world, set, if knows_changes { holders } else { &[] }))
+        })
     }
 
     /// The first respect in which the cluster has not recovered.

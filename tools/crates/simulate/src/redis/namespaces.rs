@@ -1,0 +1,206 @@
+//! `Feature::Namespaces`: an operator creates a namespace, clients of both sidecars use it, and the
+//! operator replaces its password, deletes it, and creates another with the same name.
+//!
+//! | Invariant | Rule | Requires |
+//! |---|---|---|
+//! | `redis-namespaces` | 83, 84 | Only a namespace's own passwords reach its keys. |
+//! | `redis-event-order` | 85 | Messages, notifications and invalidations keep the commit order. |
+
+use std::time::Duration;
+
+use redis_protocol::resp2::types::BytesFrame as Frame;
+use tandem_protocol::keyspace::{NamespaceId, NamespacePrefix};
+use tandem_protocol::settings::{Namespace, NamespaceChange, NamespaceOptions, Namespaces};
+use tandem_sim::rng::Rng;
+use tandem_sim::stats::counts::Count;
+use tokio::time::{sleep, timeout};
+
+use super::clients::Round;
+use super::connection::Connection;
+use super::ledger::Broken;
+use super::operator::hash;
+
+/// The shares of the rounds with a namespace, and of the namespaces that are sharded.
+const ROUND_PPM: u64 = 500_000;
+const SHARDED_PPM: u64 = 250_000;
+
+/// The operator gives up after this many requests for one change.
+const ATTEMPTS_MAX: u32 = 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A client gives up on an event after this time, because its key set may be unavailable.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// An error counts only if no key set has lost data.
+pub async fn run(round: &Round, mut rng: Rng) -> Result<(), Broken> {
+    if !round.has_namespaces || !rng.chance(ROUND_PPM) {
+        return Ok(());
+    }
+    let near = rng.below(2) as usize;
+    let mut tenant = Tenant { round, rng, near, far: 1 - near, broken: None };
+    tenant.live().await;
+    tenant.broken.map_or(Ok(()), Err)
+}
+
+/// Its methods return `None` if a command fails, a connection is closed, or a check fails.
+struct Tenant<'a> {
+    round: &'a Round,
+    rng: Rng,
+    /// The sidecar of the readers, and that of the writers.
+    near: usize,
+    far: usize,
+    broken: Option<Broken>,
+}
+
+impl Tenant<'_> {
+    async fn live(&mut self) -> Option<()> {
+        let [first, second, third] =
+            [1, 2, 3].map(|it| format!("tandem_{}_{it}", self.round.number));
+        let (prefix, mut namespace) = self.create(0, &first).await?;
+        let (key, list) = (format!("secret{}", self.round.number), "a b c d e f g h i");
+        let mut writer = self.log_in(self.far, &first).await?;
+        writer.ask(&format!("SET {key} 1\nSELECT 1\nRPUSH list {list}\nSELECT 0")).await?;
+        let reply = self.round.connect_to(self.far).succeed(&format!("EXISTS {key}")).await;
+        let is_hidden = reply.is_none_or(|it| it == Frame::Integer(0));
+        self.require(is_hidden, "redis-namespaces", format!("the shared keyspace has {key}"))?;
+        if prefix.key_set().is_some() {
+            match self.rng.chance(500_000) {
+                true => self.subscribe(&first, &mut writer).await,
+                false => self.track(&first, &mut writer).await,
+            };
+            self.broken.is_none().then_some(())?;
+        }
+
+        (namespace.revision, namespace.passwords) = (2, vec![hash(second.as_bytes())]);
+        let update = NamespaceChange::Update { prefix, namespace };
+        self.change(update, |all| all.live.get(&prefix).is_some_and(|it| it.revision == 2)).await;
+        // This write may commit after the purge.
+        writer.send(&format!("SET {key} 2")).await;
+        self.change(NamespaceChange::Delete { prefix }, |all| all.deleted.contains(&prefix))
+            .await?;
+        // No sidecar knows this password, so each asks the servers.
+        let reply = self.round.connect_to(self.near).ask(&format!("AUTH {second}")).await?;
+        let message = format!("the password of a deleted namespace gets {reply:?}");
+        self.require(matches!(reply, Frame::Error(_)), "redis-namespaces", message)?;
+
+        let (prefix, _) = self.create(1, &third).await?;
+        let mut reader = self.log_in(self.far, &third).await?;
+        for command in [format!("EXISTS {key}"), "SELECT 1\nDBSIZE".to_owned()] {
+            let reply = reader.succeed(&command).await?;
+            let message = format!("a new namespace replies {reply:?} to {command:?}");
+            self.require(reply == Frame::Integer(0), "redis-namespaces", message)?;
+        }
+        self.count(Count::RedisNamespacesReplaced);
+        self.change(NamespaceChange::Delete { prefix }, |all| all.deleted.contains(&prefix)).await
+    }
+
+    /// Repeats a request until all running servers have its effect.
+    async fn change(
+        &self,
+        change: NamespaceChange,
+        is_done: impl Fn(&Namespaces) -> bool,
+    ) -> Option<()> {
+        for _ in 0..ATTEMPTS_MAX {
+            self.round.operator.borrow_mut().changes.push(change.clone());
+            sleep(RETRY_INTERVAL).await;
+            if self.round.operator.borrow().agreed.as_ref().is_some_and(&is_done) {
+                return Some(());
+            }
+        }
+        None
+    }
+
+    async fn create(&mut self, number: u8, password: &str) -> Option<(NamespacePrefix, Namespace)> {
+        let mut id = NamespaceId([number; 6]);
+        id.0[..4].copy_from_slice(&(self.rng.next_u64() as u32).to_be_bytes());
+        let namespace = Namespace {
+            name: format!("shop{}", self.round.number),
+            revision: 1,
+            options: NamespaceOptions::default(),
+            passwords: vec![hash(password.as_bytes())],
+        };
+        let is_sharded = self.rng.chance(SHARDED_PPM);
+        let find = |all: &Namespaces| all.live.keys().copied().find(|it| it.id() == id);
+        let change = NamespaceChange::Create { id, is_sharded, namespace: namespace.clone() };
+        self.change(change, |all| find(all).is_some()).await?;
+        Some((find(self.round.operator.borrow().agreed.as_ref()?)?, namespace))
+    }
+
+    async fn log_in(&self, sidecar: usize, password: &str) -> Option<Connection> {
+        let mut connection = self.round.connect_to(sidecar);
+        connection.succeed(&format!("AUTH {password}")).await?;
+        Some(connection)
+    }
+
+    fn require(&mut self, holds: bool, invariant: &'static str, message: String) -> Option<()> {
+        self.broken = (!holds).then_some((invariant, message));
+        holds.then_some(())
+    }
+
+    fn count(&self, count: Count) {
+        self.round.ledger.borrow_mut().counts.add(count, 1);
+    }
+
+    /// Each event carries the next number. The subscriber adds key events while messages flow.
+    async fn subscribe(&mut self, password: &str, writer: &mut Connection) -> Option<()> {
+        let mut subscriber = self.log_in(self.near, password).await?;
+        let subscriptions = "SUBSCRIBE room0\nPSUBSCRIBE hall*\nSSUBSCRIBE room1";
+        subscriber.send(subscriptions).await;
+        for command in subscriptions.lines() {
+            let Frame::Array(_) = subscriber.receive(command).await? else { return None };
+        }
+        let mut sent = 0;
+        for has_key_events in [false, true] {
+            if has_key_events {
+                subscriber.succeed("SUBSCRIBE __keyevent@0__:set").await?;
+            }
+            let first = sent;
+            for _ in 0..self.rng.between(1, 3) {
+                let mut lines = vec!["MULTI".to_owned()];
+                // The notifications of a commit precede its messages.
+                if has_key_events && self.rng.chance(500_000) {
+                    lines.push(format!("SET {sent} x"));
+                    sent += 1;
+                }
+                for _ in 0..self.rng.between(1, 4) {
+                    let command =
+                        self.rng.pick(&["PUBLISH room0", "PUBLISH hall", "SPUBLISH room1"]);
+                    lines.push(format!("{} {sent}", command?));
+                    sent += 1;
+                }
+                writer.succeed(&format!("{}\nEXEC", lines.join("\n"))).await?;
+            }
+            for number in first..sent {
+                let event = timeout(PATIENCE, subscriber.receive("event")).await.ok()??;
+                let Frame::Array(event) = event else { return None };
+                let is_next = event.last() == Some(&Frame::BulkString(number.to_string().into()));
+                self.require(is_next, "redis-event-order", format!("event {number} is {event:?}"))?;
+                self.count(Count::RedisOrderedEvents);
+            }
+        }
+        Some(())
+    }
+
+    /// A worker caches a price, and then gets a job that was added after the price had changed.
+    async fn track(&mut self, password: &str, writer: &mut Connection) -> Option<()> {
+        let mut worker = self.log_in(self.near, password).await?;
+        worker.send("HELLO 3\nCLIENT TRACKING ON\nPING").await;
+        worker.receive_through("+PONG\r\n").await?.contains("+OK").then_some(())?;
+        for number in 0..self.rng.between(1, 3) {
+            let price = format!("price{number}");
+            worker.send(&format!("STRLEN {price}\nPING")).await;
+            let read = worker.receive_through("+PONG\r\n").await?;
+            let (_, after_read) = read.split_once(":0\r\n")?;
+            worker.send("BLPOP jobs 0").await;
+            writer.succeed(&format!("MULTI\nSET {price} 2\nRPUSH jobs taken\nEXEC")).await?;
+            let received = timeout(PATIENCE, worker.receive_through("taken\r\n")).await.ok()??;
+            let received = format!("{after_read}{received}");
+            // A sidecar invalidates all keys during a failover.
+            let is_invalid = received.contains(&price) || received.contains("invalidate\r\n_");
+            let message = format!("no invalidation of {price} in {received:?}");
+            self.require(is_invalid, "redis-event-order", message)?;
+            self.count(Count::RedisOrderedEvents);
+        }
+        Some(())
+    }
+}
