@@ -12,7 +12,7 @@ from generate import Generator
 from groups import Clients, Findings, run_group
 from replies import show
 from resp import Connection
-from servers import servers
+from servers import Servers, servers
 
 # Enough to send every command.
 DEFAULT_COMMANDS = 30_000
@@ -44,6 +44,12 @@ def parse_options() -> argparse.Namespace:
         default=6,
         help="stage the commits that the sidecar evaluates if they have more conditions and steps",
     )
+    parser.add_argument(
+        "--keyspace",
+        choices=["shared", "namespace", "sharded"],
+        default="shared",
+        help="the shared keyspace, a namespace in one key set, or a sharded namespace",
+    )
     upgrades.add_options(parser)
     options = parser.parse_args()
     if not 1 <= options.concurrency <= 100:
@@ -54,9 +60,9 @@ def parse_options() -> argparse.Namespace:
     return options
 
 
-def run_groups(paths: tuple[Path, Path], options: argparse.Namespace) -> Findings:
+def run_groups(running: Servers, options: argparse.Namespace) -> Findings:
     findings = Findings()
-    clients = [Clients(paths) for _ in range(options.concurrency)]
+    clients = [Clients(running) for _ in range(options.concurrency)]
     while True:
         commands, shown = findings.commands.total(), len(findings.differences)
         if options.batches is None:
@@ -89,9 +95,9 @@ def main() -> int:
     os.environ[STAGING_VARIABLE] = str(options.staged_above)
     # An exception stops the servers, which the default action would leave running.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with servers(options.build.resolve(), upgrades.RollingUpgrade.of(options)) as paths:
-        supported, started_at = supported_commands(paths[1]), time.monotonic()
-        findings = run_groups(paths, options)
+    with servers(options.build.resolve(), upgrades.RollingUpgrade.of(options), options.keyspace) as running:
+        supported, started_at = supported_commands(running.paths[1]), time.monotonic()
+        findings = run_groups(running, options)
         seconds = time.monotonic() - started_at
     if options.batches == 1 and findings.differences:
         steps = Generator(options.seed).batch(int(time.time()))

@@ -6,11 +6,11 @@ and connections, and all batches send their next step before any of them reads i
 
 from collections import Counter
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from generate import Generator, Step
 from replies import Difference, Undefined, check
 from resp import Command, Connection, Reply
+from servers import Servers
 
 # The commands that read all of a key, by its type.
 CONTENTS = {
@@ -28,8 +28,8 @@ DATABASES = {b"0": b"FLUSHDB", b"1": b"FLUSHALL"}
 class Clients:
     """The two clients of a batch, each with a connection to Valkey and one to the sidecar."""
 
-    def __init__(self, paths: tuple[Path, Path]) -> None:
-        self.paths = paths
+    def __init__(self, servers: Servers) -> None:
+        self.paths, self.login = servers.paths, servers.login
         self.connections: list[list[Connection]] = []
         self.reconnect()
 
@@ -38,14 +38,31 @@ class Clients:
             for connection in client:
                 connection.close()
         self.connections = [[Connection(path) for path in self.paths] for _ in range(2)]
+        if self.login:
+            # A login follows each RESET.
+            for client in range(2):
+                self.send(step := Step(client, [[b"RESET"]]))
+                self.receive(step)
+
+    def commands_of(self, step: Step) -> list[Command]:
+        """Keeps the client in its namespace, which does not list the users of the server."""
+        if not self.login:
+            return step.commands
+        commands: list[Command] = []
+        for command in step.commands:
+            name = command[0].upper()
+            is_replaced = name == b"AUTH" or (name == b"ACL" and command[-1].upper() == b"USERS")
+            commands.append([b"ACL", b"WHOAMI"] if is_replaced else command)
+            commands += [self.login] * (name == b"RESET")
+        return commands
 
     def send(self, step: Step) -> None:
         for connection in self.connections[step.client]:
-            connection.send(step.commands)
+            connection.send(self.commands_of(step))
 
     def receive(self, step: Step) -> list[Reply]:
         """Compares the replies, and returns Valkey's."""
-        commands: list[Command] = [*[[b"(a message)"]] * step.messages, *step.commands]
+        commands: list[Command] = [*[[b"(a message)"]] * step.messages, *self.commands_of(step)]
         expected, actual = ([it.read() for _ in commands] for it in self.connections[step.client])
         check(commands, expected, actual)
         return expected
@@ -125,7 +142,7 @@ def abandon(batch: Batch) -> None:
 
 def compare_keys(clients: Clients) -> None:
     for database, flush in DATABASES.items():
-        _, found = clients.run([[b"RESET"], [b"SELECT", database], [b"KEYS", b"*"], [b"DBSIZE"]])[2]
+        _, found = clients.run([[b"RESET"], [b"SELECT", database], [b"KEYS", b"*"], [b"DBSIZE"]])[-2]
         keys = [key for _, key in found]
         contents: list[Command] = []
         for key, (_, kind) in zip(keys, clients.run([[b"TYPE", key] for key in keys]), strict=True):

@@ -13,6 +13,7 @@ import queues
 import sources
 import speed
 import stores
+import tenants
 import workload
 from installer import Unavailable
 
@@ -24,6 +25,7 @@ SCENARIOS: dict[str, list[Callable[[Migration], None]]] = {
     "integrity": integrity.SCENARIOS,
     "sources": sources.SCENARIOS,
     "commands": [workload.random_commands],
+    "namespaces": [tenants.two_servers_migrate_at_once],
     "queues": [queues.run],
     "speed": [speed.run],
 }
@@ -44,7 +46,7 @@ def main() -> int:
         parser.error(f"unknown scenario {min(unknown)}; choose from {', '.join(SCENARIOS)}")
     stores.stop_on_sigterm()
     with stores.tandem(options.build) as store:
-        for name in options.names or ["guide", "faults", "integrity", "sources", "commands"]:
+        for name in options.names or ["guide", "faults", "integrity", "sources", "commands", "namespaces"]:
             for scenario in SCENARIOS[name]:
                 started = time.monotonic()
                 try:
