@@ -529,6 +529,8 @@ mutants! {
         "a key that commits after the purge of its deleted namespace stays";
     NamespaceFeedsSplit "namespace-feeds-split"
         "each channel of a namespace has its own watch, so that messages overtake each other";
+    ReplyOvertakesInvalidation "reply-overtakes-invalidation"
+        "a sidecar replies in a namespace before it has the invalidations of earlier writes";
     VotesBeforeSync "votes-before-sync"
         "a metaserver reports a promise or a snapshot that it has not synced";
     PreVoteSkipped "pre-vote-skipped"

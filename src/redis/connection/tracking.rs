@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use bytes::Bytes;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 
 use super::socket::ClientSocket;
@@ -116,7 +117,9 @@ impl ClientTracking {
         if order.caught_up_for.replace(now) == Some(now) {
             return Vec::new();
         }
-        self.tracker.catch_up().await;
+        if !planted(Mutant::ReplyOvertakesInvalidation) {
+            self.tracker.catch_up().await;
+        }
         let in_use = BTreeSet::from_iter(order.in_use.iter().map(|(_, name)| name));
         let (queue, mut due) = (&self.target.own, Vec::new());
         for message in queue.take() {

@@ -53,6 +53,9 @@ use crate::nemesis::lasting::LastingScenario;
 /// sets. Their history is checked for strict serializability, and a bank's total must be right in
 /// every read and every restore.
 ///
+/// Namespaces are created, restored and deleted while others serve. Each must have exactly its own
+/// keys, and no retired password may return.
+///
 /// A watch of all keys and an `admin archive` process run throughout. The watch must deliver every
 /// write exactly once and in order, and the archive must have no gap, unless all replicas of a key
 /// set restarted or `watch_history` overflowed. Afterwards `--restores` random points in time are

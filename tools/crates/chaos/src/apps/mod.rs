@@ -1,7 +1,7 @@
 //! Applications that use the cluster from processes of their own: Redis
-//! clients behind two sidecars (`redis`), commands under `tandem lock` (`lock`), an
-//! administrator who changes the cluster settings (`settings`), and clients that are killed in the
-//! middle of transactions (`transactions`).
+//! clients behind two sidecars (`redis`), namespaces at the same sidecars (`namespaces`), commands
+//! under `tandem lock` (`lock`), an administrator who changes the cluster settings (`settings`),
+//! and clients that are killed in the middle of transactions (`transactions`).
 //!
 //! These processes have nodes of their own. The nemesis affects their links like those of any
 //! client, and each application adds faults that hit only its own nodes. Those faults are not in
@@ -9,6 +9,7 @@
 
 pub mod lists;
 mod lock;
+mod namespaces;
 mod redis;
 mod settings;
 pub mod transactions;
@@ -48,7 +49,7 @@ const PROGRESS_TIMEOUT_AFTER_FAILURE: Span = Span::from_millis(8_000);
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// Whether an application writes `key`.
+/// Whether an application writes `key` in the shared keyspace.
 pub fn owns(key: &[u8]) -> bool {
     key.starts_with(PREFIX.as_bytes()) || transactions::is_leased(key) || is_functions_key(key)
 }
@@ -70,6 +71,7 @@ pub fn ttl_ms(key: &str) -> Option<u64> {
 pub struct Apps {
     context: AppContext,
     redis: redis::RedisApp,
+    namespaces: namespaces::NamespacesApp,
     lock: Thread<lock::LockReport>,
     settings: Thread<settings::SettingsAppReport>,
     transactions: transactions::TransactionsApp,
@@ -78,6 +80,7 @@ pub struct Apps {
 /// The counts and the failures of the applications.
 pub struct AppsReport {
     redis: redis::RedisReport,
+    namespaces: namespaces::NamespacesReport,
     lock: lock::LockReport,
     settings: settings::SettingsAppReport,
     transactions: transactions::TransactionsReport,
@@ -124,6 +127,7 @@ impl Apps {
         Ok(Apps {
             transactions: transactions::TransactionsApp::start(&context, arguments)?,
             redis: redis::RedisApp::start(&context, arguments)?,
+            namespaces: namespaces::NamespacesApp::start(&context, arguments)?,
             lock: lock::start(&context)?,
             settings: settings::start(&context, arguments.lose_state)?,
             context,
@@ -142,6 +146,8 @@ impl Apps {
     pub fn finish(self) -> Result<AppsReport> {
         self.heal();
         Ok(AppsReport {
+            // It needs the sidecars, which `redis` stops.
+            namespaces: self.namespaces.finish()?,
             redis: self.redis.finish(&self.context)?,
             lock: threads::join(self.lock)?,
             settings: threads::join(self.settings)?,
@@ -164,7 +170,7 @@ impl AppsReport {
         [
             self.transactions.lines(),
             self.redis.lines(),
-            vec![self.lock.line(), self.settings.line()],
+            vec![self.namespaces.line(), self.lock.line(), self.settings.line()],
         ]
         .concat()
     }
@@ -174,7 +180,7 @@ impl AppsReport {
         let (sidecars, lock) = (self.redis.value(), self.lock.value());
         json!({
             "sidecars": sidecars, "lock": lock, "settings": self.settings.value(),
-            "transactions": self.transactions.value(),
+            "transactions": self.transactions.value(), "namespaces": self.namespaces,
         })
     }
 }

@@ -13,7 +13,7 @@ mod order;
 mod programs;
 mod queues;
 mod sequence;
-mod sidecars;
+pub mod sidecars;
 mod transfers;
 mod users;
 mod workload;
