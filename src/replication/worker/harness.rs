@@ -134,7 +134,8 @@ impl WorkerHarness {
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found: None });
                     }
                     WorkerEffect::Read(StoreRead::Range { set, token, prefix, .. })
-                        if prefix == RESIDENT_PREFIX || prefix.starts_with(LEASE_INDEX_PREFIX) =>
+                        if prefix == RESIDENT_PREFIX && !self.never_reads
+                            || prefix.starts_with(LEASE_INDEX_PREFIX) =>
                     {
                         let (set, token, records) = (*set, *token, Vec::new());
                         inputs.push_back(WorkerInput::RangeDone {

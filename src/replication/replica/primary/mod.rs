@@ -193,9 +193,10 @@ impl Primary {
         self.maintain_membership_change(state, ctx);
         self.maintain_resyncs(state, ctx);
         let is_open = self.is_open();
+        // Without its resident rows, a primary stays closed and looks up nothing else.
+        let lookup = state.resident.pending_read().or(self.requests.reads.oldest_lookup());
         // The lookup of a damaged key waits for its repair, not for the disk.
-        let lookup = self.requests.reads.oldest_lookup().filter(|_| state.damage.is_empty());
-        self.liveness.observe_lookup(ctx.now, lookup);
+        self.liveness.observe_lookup(ctx.now, lookup.filter(|_| state.damage.is_empty()));
         if !self.has_resigned()
             && self.liveness.check(state, ctx, &mut self.followers, &mut self.local_log, is_open)
         {

@@ -173,8 +173,13 @@ impl ResidentRows {
         }
     }
 
+    /// The read of the next page, while the rows are being loaded.
+    pub fn pending_read(&self) -> Option<ReadToken> {
+        if let ResidentLoad::Reading { token, .. } = self.load { Some(token) } else { None }
+    }
+
     pub fn is_read(&self, read: ReadToken) -> bool {
-        matches!(self.load, ResidentLoad::Reading { token, .. } if token == read)
+        self.pending_read() == Some(read)
     }
 
     /// The store has read the rows up to the key `through`.

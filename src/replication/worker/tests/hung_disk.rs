@@ -2,6 +2,7 @@
 //! otherwise (rule 16).
 //! Method: a store that completes no append or no lookup.
 
+use super::recovered::{newest, recovered_replica, register, restart};
 use super::*;
 
 /// Lets time pass while the secondary replies, but stores nothing.
@@ -38,6 +39,21 @@ fn a_hung_lookup_causes_a_failover_without_a_write() {
         assert!(!harness.has_resigned(), "a disk may take a while");
         pass_with_secondary(&mut harness, 2_000);
         assert_eq!(harness.has_resigned(), hangs);
+    }
+}
+
+#[test]
+fn a_new_primary_that_cannot_load_its_resident_rows_resigns() {
+    for hangs in [false, true] {
+        let mut harness = restart(recovered_replica(Some(Op(0))));
+        harness.never_reads = hangs;
+        register(&mut harness, newest(true));
+        harness.up(3, 30);
+        for _ in 0..110 {
+            harness.peer(30, harness.ack(2, 3));
+            harness.pass_with_metaserver(100);
+        }
+        assert_eq!([harness.has_resigned(), harness.is_open()], [hangs, !hangs]);
     }
 }
 

@@ -37,6 +37,12 @@ pub(super) fn come_back(
     recovered_replica: RecoveredReplica,
     newest: Configuration,
 ) -> WorkerHarness {
+    let mut harness = restart(recovered_replica);
+    register(&mut harness, newest);
+    harness
+}
+
+pub(super) fn restart(recovered_replica: RecoveredReplica) -> WorkerHarness {
     let registration = Registration {
         server: RECOVERED.server,
         workers: Vec::new(),
@@ -51,7 +57,10 @@ pub(super) fn come_back(
         recovered_replica: vec![recovered_replica],
         ..settings(limits, 1)
     };
-    let mut harness = WorkerHarness::of(settings);
+    WorkerHarness::of(settings)
+}
+
+pub(super) fn register(harness: &mut WorkerHarness, newest: Configuration) {
     harness.input(WorkerInput::MetaUp);
     let mut view = View::unborn(ClusterId([1; 16]), 1);
     view.sets[0].configuration = Some(newest);
@@ -59,11 +68,10 @@ pub(super) fn come_back(
     let cluster = view.cluster;
     let answer = ToServer::Registered { member: RECOVERED, cluster, view };
     harness.order(answer);
-    harness
 }
 
 /// Epoch 2, with the recovered server as primary or as secondary.
-fn newest(recovered_leads: bool) -> Configuration {
+pub(super) fn newest(recovered_leads: bool) -> Configuration {
     let (primary, secondary) =
         if recovered_leads { (RECOVERED, member(3)) } else { (member(3), RECOVERED) };
     let secondaries = vec![secondary];
