@@ -14,6 +14,7 @@ mod key;
 mod leases;
 mod namespaces;
 mod rate_limit;
+mod replace;
 mod revisions;
 mod selection;
 mod summary;
@@ -159,7 +160,7 @@ impl<'a> Restore<'a> {
         let signals = signals.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
         let mut deleted = 0;
         for prefix in self.prefixes.iter().filter(|_| options.replaces) {
-            let count = namespaces::delete_keys(&context.session(), prefix, options.dry_run);
+            let count = block_on(replace::delete_keys(&context.session(), prefix, options.dry_run));
             deleted += count.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
         }
         let rate = options.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });

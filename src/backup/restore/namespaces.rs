@@ -1,8 +1,6 @@
 //! Chooses the keyspace into which each keyspace of a backup is restored (rule 84).
 
-use tandem_client::{Operation, ScanOptions, Session, block_on};
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
-use tandem_protocol::types::Key;
 
 use super::RestoreOptions;
 use crate::namespaces::{self, KeyspaceMap, SavedNamespace};
@@ -10,8 +8,6 @@ use crate::{BackupContext, BackupError};
 
 /// Creates a namespace with the ID, the options and the passwords that it has in a backup.
 pub type NamespaceCreator<'a> = &'a dyn Fn(&SavedNamespace) -> Result<NamespacePrefix, BackupError>;
-
-const DELETES_MAX: usize = 256;
 
 /// The keyspaces that exist in the cluster, and the namespaces that the restore must create.
 pub(super) fn plan(
@@ -49,29 +45,4 @@ pub(super) fn plan(
         }
     }
     Ok((map, missing))
-}
-
-/// For `--replace`. Returns the number of keys, and a dry run only counts them.
-pub(super) fn delete_keys(
-    session: &Session,
-    prefix: &Key,
-    dry_run: bool,
-) -> Result<u64, BackupError> {
-    let mut count = 0;
-    let mut scan = session.scan_keys(prefix.clone(), ScanOptions::default());
-    loop {
-        let mut deletes = Vec::new();
-        while deletes.len() < DELETES_MAX
-            && let Some(found) = block_on(scan.next_key())?
-        {
-            deletes.push(Operation::Delete { key: found.key });
-        }
-        if deletes.is_empty() {
-            return Ok(count);
-        }
-        count += deletes.len() as u64;
-        if !dry_run {
-            block_on(session.batch(deletes)).into_iter().try_for_each(|answer| answer.map(drop))?;
-        }
-    }
 }
