@@ -8,6 +8,7 @@
 use std::path::Path;
 
 use anyhow::Result;
+use tandem_os::clock;
 
 use super::admin::{Administrator, NamespaceSpec};
 use super::contents::NamespaceContents;
@@ -118,6 +119,8 @@ impl<'a> LifecycleRound<'a> {
 
     /// Keeps the commands from dominating the load.
     fn pause(&self) {
-        self.context.app.sleep_unless_healed(PERIOD.into());
+        let NamespacesContext { app, rests_from, .. } = self.context;
+        let is_resting = || rests_from.is_some_and(|time| clock::now() >= time);
+        while app.sleep_unless_healed(PERIOD.into()) && is_resting() {}
     }
 }

@@ -22,9 +22,11 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
+use tandem_protocol::time::{Span, Time};
 
 use super::AppContext;
 use crate::Arguments;
+use crate::nemesis::lasting::LastingScenario;
 use crate::threads::{self, Thread, lock};
 use admin::{Administrator, NamespaceSpec};
 use passwords::RevokedPasswords;
@@ -64,6 +66,9 @@ struct NamespacesContext {
     app: AppContext,
     report: Arc<Mutex<NamespacesReport>>,
     revoked: Arc<RevokedPasswords>,
+    /// From then until the healing, the lifecycle starts no command. With a stalling disk, all
+    /// resyncs must fit between two stalls, and a backup would compete with them for the processor.
+    rests_from: Option<Time>,
 }
 
 impl NamespacesApp {
@@ -76,8 +81,15 @@ impl NamespacesApp {
         if arguments.from.is_some() || arguments.lose_state {
             return Ok(NamespacesApp::default());
         }
-        let context =
-            NamespacesContext { app: app.clone(), report: Arc::default(), revoked: Arc::default() };
+        let has_stalls =
+            arguments.lasting_scenario(app.seed) == Some(LastingScenario::StallingDisk);
+        let length = Span::from(Duration::from_secs(arguments.seconds.into()));
+        let context = NamespacesContext {
+            app: app.clone(),
+            report: Arc::default(),
+            revoked: Arc::default(),
+            rests_from: has_stalls.then(|| app.origin + length),
+        };
         let mut clients = vec![
             context.spawn("lifecycle", lifecycle::run)?,
             context.spawn("passwords", passwords::run)?,
