@@ -7,7 +7,7 @@
 //!
 //! Rule 20 allows two exceptions, and only for writes that a primary really acknowledged before
 //! their commit. Such a write may be lost, and does not order later operations until it commits.
-//! The primary's `get` of its key may return it.
+//! The primary's `get` or `stat` of its key may return it.
 //!
 //! A page that skips system rows takes several reads, and has the position of the first (rule 47).
 //! It may match any state from that position up to the server's commit point when it replied.
@@ -56,7 +56,8 @@ impl UncommittedRead {
     fn of(key: &Key, answer: &Reply) -> Option<UncommittedRead> {
         let (position, revision) = match *answer {
             Reply::Found { position, revision, .. }
-            | Reply::FoundWithTtl { position, revision, .. } => (position, Some(revision)),
+            | Reply::FoundWithTtl { position, revision, .. }
+            | Reply::Stat { position, revision, .. } => (position, Some(revision)),
             Reply::Absent { position } => (position, None),
             _ => return None,
         };
@@ -327,7 +328,10 @@ impl Linearizable {
             }
         }
         let is_uncommitted = || match command {
-            Command::Get { key } | Command::GetWithTtl { key } | Command::GetForUpdate { key } => {
+            Command::Get { key }
+            | Command::GetWithTtl { key }
+            | Command::GetForUpdate { key }
+            | Command::Stat { key } => {
                 let read = UncommittedRead::of(key, answer);
                 read.is_some_and(|it| self.uncommitted_reads.contains(&it))
             }

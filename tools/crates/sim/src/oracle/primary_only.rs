@@ -62,6 +62,9 @@ impl Uncommitted {
                 Reply::Found { position, revision, value }
                 | Reply::FoundWithTtl { position, revision, value, .. },
             ) => *revision == Position { op, ..*position }.revision() && value == written,
+            (Some((op, Some(_))), Reply::Stat { position, revision, .. }) => {
+                *revision == Position { op, ..*position }.revision()
+            }
             (Some((_, None)), Reply::Absent { .. }) => true,
             _ => false,
         }
@@ -119,8 +122,10 @@ impl World {
         if let Some((position, entry)) = self.track_primary_ack(server, request, answer) {
             return self.record(Fact::PrimaryAcked { process, set, position, entry: &entry });
         }
-        if let Command::Get { key } | Command::GetWithTtl { key } | Command::GetForUpdate { key } =
-            &request.command
+        if let Command::Get { key }
+        | Command::GetWithTtl { key }
+        | Command::GetForUpdate { key }
+        | Command::Stat { key } = &request.command
             && self.running(server).is_some_and(|it| it.uncommitted.explains(set, key, answer))
         {
             self.counts.add(Count::UncommittedReads, 1);
