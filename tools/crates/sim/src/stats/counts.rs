@@ -180,6 +180,11 @@ named_enum! {
         RedisOrderedEvents = "redis_ordered_events",
         /// Namespaces that were empty after they had been deleted and created again.
         RedisNamespacesReplaced = "redis_namespaces_replaced",
+        /// Restores that gave a namespace its own saved keys, or those of a deleted namespace.
+        RedisRestoresInPlace = "redis_restores_in_place",
+        RedisRestoresOfDeleted = "redis_restores_of_deleted",
+        /// Attempts of such a restore that failed, and were repeated.
+        RedisRestoresInterrupted = "redis_restores_interrupted",
         /// Keys of deleted namespaces that a primary deleted.
         PurgedKeys = "purged_keys",
         /// Replies to `KEYS`, `RANDOMKEY` and `DBSIZE`, and complete iterations of `SCAN`.

@@ -102,7 +102,7 @@ fn needed_features(mutant: Mutant) -> Features {
         Mutant::AuthKeepsIdentity | Mutant::FunctionCopyKept | Mutant::SubscribersNotResent => {
             &[Redis, Users]
         }
-        Mutant::NamespaceFeedsSplit => &[Redis, Namespaces],
+        Mutant::NamespaceFeedsSplit | Mutant::ReplyOvertakesInvalidation => &[Redis, Namespaces],
         Mutant::DrainsWithoutLimit => &[Redis, Draining, Space],
         Mutant::FollowerSpaceIgnored | Mutant::IntentsClaimNoSpace => &[Staging, CrossShard, Space],
         Mutant::WatchSplitsTransaction | Mutant::WatchStartsInTransaction => {

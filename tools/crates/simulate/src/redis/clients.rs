@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join, join_all, join5};
+use futures_util::future::{join_all, join3, join5};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
 use tandem_protocol::limits::INLINE_BYTES_MIN;
@@ -30,6 +30,7 @@ use super::listings;
 use super::namespaces;
 use super::operator::Operator;
 use super::reports::Reports;
+use super::restores;
 use super::sidecar::Listener;
 use super::users;
 
@@ -207,8 +208,10 @@ impl Round {
         let caching = caching::run(&self, Rng::new(common_seed.rotate_left(32)));
         let users = users::run(&self, Rng::new(common_seed.rotate_left(16)));
         let listings = listings::run(&self, Rng::new(common_seed.rotate_left(8)));
-        let tenants = join(users, namespaces::run(&self, Rng::new(common_seed.rotate_left(24))));
-        let (_, imported, (), (users, namespaces), listed) =
+        let namespaces = namespaces::run(&self, Rng::new(common_seed.rotate_left(24)));
+        let restores = restores::run(&self, Rng::new(common_seed.rotate_left(40)));
+        let tenants = join3(users, namespaces, restores);
+        let (_, imported, (), (users, namespaces, restored), listed) =
             join5(join_all(clients), import, caching, tenants, listings).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
@@ -221,7 +224,7 @@ impl Round {
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
         let result = self.ledger.borrow().check(&snapshot).and(imported).and(users).and(listed);
-        let result = result.and(namespaces);
+        let result = result.and(namespaces).and(restored);
         self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
         self.ledger.borrow_mut().final_check = Some(result);
     }

@@ -19,6 +19,7 @@ mod listings;
 mod namespaces;
 mod operator;
 mod reports;
+mod restores;
 mod session;
 mod sidecar;
 mod tasks;
@@ -191,6 +192,8 @@ impl Hosts {
                 &mut self.rng,
             ));
             *self.listeners.borrow_mut() = self.sidecars.iter().map(Sidecar::listener).collect();
+            self.operator.borrow_mut().clients =
+                self.sidecars.iter().map(Sidecar::client).collect();
         }
     }
 

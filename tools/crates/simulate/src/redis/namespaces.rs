@@ -6,27 +6,28 @@
 //! | `redis-namespaces` | 83, 84 | Only a namespace's own passwords reach its keys. |
 //! | `redis-event-order` | 85 | Messages, notifications and invalidations keep the commit order. |
 
+use std::cell::Cell;
 use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use redis_protocol::resp2::types::BytesFrame as Frame;
-use tandem_protocol::keyspace::{NamespaceId, NamespacePrefix};
-use tandem_protocol::settings::{Namespace, NamespaceChange, NamespaceOptions, Namespaces};
+use tandem_protocol::settings::NamespaceChange;
 use tandem_sim::rng::Rng;
 use tandem_sim::stats::counts::Count;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::clients::Round;
 use super::connection::Connection;
 use super::ledger::Broken;
-use super::operator::hash;
+use super::operator::{change, create, delete, hash};
 
-/// The shares of the rounds with a namespace, and of the namespaces that are sharded.
+/// The share of the rounds with a namespace.
 const ROUND_PPM: u64 = 500_000;
-const SHARDED_PPM: u64 = 250_000;
 
-/// The operator gives up after this many requests for one change.
-const ATTEMPTS_MAX: u32 = 20;
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The keys that a client caches before writers change them one by one, and the limit on its
+/// reads in that time.
+const PRICES: usize = 16;
+const READS_MAX: usize = 64;
 
 /// A client gives up on an event after this time, because its key set may be unavailable.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -56,7 +57,8 @@ impl Tenant<'_> {
     async fn live(&mut self) -> Option<()> {
         let [first, second, third] =
             [1, 2, 3].map(|it| format!("tandem_{}_{it}", self.round.number));
-        let (prefix, mut namespace) = self.create(0, &first).await?;
+        let name = format!("shop{}", self.round.number);
+        let (prefix, mut namespace) = create(self.round, &mut self.rng, &name, &first).await?;
         let (key, list) = (format!("secret{}", self.round.number), "a b c d e f g h i");
         let mut writer = self.log_in(self.far, &first).await?;
         writer.ask(&format!("SET {key} 1\nSELECT 1\nRPUSH list {list}\nSELECT 0")).await?;
@@ -64,26 +66,27 @@ impl Tenant<'_> {
         let is_hidden = reply.is_none_or(|it| it == Frame::Integer(0));
         self.require(is_hidden, "redis-namespaces", format!("the shared keyspace has {key}"))?;
         if prefix.key_set().is_some() {
-            match self.rng.chance(500_000) {
-                true => self.subscribe(&first, &mut writer).await,
-                false => self.track(&first, &mut writer).await,
+            match self.rng.below(5) {
+                0 | 1 => self.subscribe(&first, &mut writer).await,
+                2 => self.track_blocked(&first, &mut writer).await,
+                _ => self.track_busy(&first).await,
             };
             self.broken.is_none().then_some(())?;
         }
 
         (namespace.revision, namespace.passwords) = (2, vec![hash(second.as_bytes())]);
         let update = NamespaceChange::Update { prefix, namespace };
-        self.change(update, |all| all.live.get(&prefix).is_some_and(|it| it.revision == 2)).await;
+        change(self.round, update, |all| all.live.get(&prefix).is_some_and(|it| it.revision == 2))
+            .await;
         // This write may commit after the purge.
         writer.send(&format!("SET {key} 2")).await;
-        self.change(NamespaceChange::Delete { prefix }, |all| all.deleted.contains(&prefix))
-            .await?;
+        delete(self.round, prefix).await?;
         // No sidecar knows this password, so each asks the servers.
         let reply = self.round.connect_to(self.near).ask(&format!("AUTH {second}")).await?;
         let message = format!("the password of a deleted namespace gets {reply:?}");
         self.require(matches!(reply, Frame::Error(_)), "redis-namespaces", message)?;
 
-        let (prefix, _) = self.create(1, &third).await?;
+        let (prefix, _) = create(self.round, &mut self.rng, &name, &third).await?;
         let mut reader = self.log_in(self.far, &third).await?;
         for command in [format!("EXISTS {key}"), "SELECT 1\nDBSIZE".to_owned()] {
             let reply = reader.succeed(&command).await?;
@@ -91,39 +94,7 @@ impl Tenant<'_> {
             self.require(reply == Frame::Integer(0), "redis-namespaces", message)?;
         }
         self.count(Count::RedisNamespacesReplaced);
-        self.change(NamespaceChange::Delete { prefix }, |all| all.deleted.contains(&prefix)).await
-    }
-
-    /// Repeats a request until all running servers have its effect.
-    async fn change(
-        &self,
-        change: NamespaceChange,
-        is_done: impl Fn(&Namespaces) -> bool,
-    ) -> Option<()> {
-        for _ in 0..ATTEMPTS_MAX {
-            self.round.operator.borrow_mut().changes.push(change.clone());
-            sleep(RETRY_INTERVAL).await;
-            if self.round.operator.borrow().agreed.as_ref().is_some_and(&is_done) {
-                return Some(());
-            }
-        }
-        None
-    }
-
-    async fn create(&mut self, number: u8, password: &str) -> Option<(NamespacePrefix, Namespace)> {
-        let mut id = NamespaceId([number; 6]);
-        id.0[..4].copy_from_slice(&(self.rng.next_u64() as u32).to_be_bytes());
-        let namespace = Namespace {
-            name: format!("shop{}", self.round.number),
-            revision: 1,
-            options: NamespaceOptions::default(),
-            passwords: vec![hash(password.as_bytes())],
-        };
-        let is_sharded = self.rng.chance(SHARDED_PPM);
-        let find = |all: &Namespaces| all.live.keys().copied().find(|it| it.id() == id);
-        let change = NamespaceChange::Create { id, is_sharded, namespace: namespace.clone() };
-        self.change(change, |all| find(all).is_some()).await?;
-        Some((find(self.round.operator.borrow().agreed.as_ref()?)?, namespace))
+        delete(self.round, prefix).await
     }
 
     async fn log_in(&self, sidecar: usize, password: &str) -> Option<Connection> {
@@ -182,10 +153,8 @@ impl Tenant<'_> {
     }
 
     /// A worker caches a price, and then gets a job that was added after the price had changed.
-    async fn track(&mut self, password: &str, writer: &mut Connection) -> Option<()> {
-        let mut worker = self.log_in(self.near, password).await?;
-        worker.send("HELLO 3\nCLIENT TRACKING ON\nPING").await;
-        worker.receive_through("+PONG\r\n").await?.contains("+OK").then_some(())?;
+    async fn track_blocked(&mut self, password: &str, writer: &mut Connection) -> Option<()> {
+        let mut worker = self.start_tracking(password).await?;
         for number in 0..self.rng.between(1, 3) {
             let price = format!("price{number}");
             worker.send(&format!("STRLEN {price}\nPING")).await;
@@ -194,13 +163,64 @@ impl Tenant<'_> {
             worker.send("BLPOP jobs 0").await;
             writer.succeed(&format!("MULTI\nSET {price} 2\nRPUSH jobs taken\nEXEC")).await?;
             let received = timeout(PATIENCE, worker.receive_through("taken\r\n")).await.ok()??;
-            let received = format!("{after_read}{received}");
-            // A sidecar invalidates all keys during a failover.
-            let is_invalid = received.contains(&price) || received.contains("invalidate\r\n_");
-            let message = format!("no invalidation of {price} in {received:?}");
-            self.require(is_invalid, "redis-event-order", message)?;
-            self.count(Count::RedisOrderedEvents);
+            self.require_invalidation(&price, &format!("{after_read}{received}"))?;
         }
+        Some(())
+    }
+
+    /// A worker caches prices, and keeps reading a journal of their changes.
+    ///
+    /// A waiting poll is answered at the commit, before any read can see the write. A reply can
+    /// overtake an invalidation only while the next poll is on its way, so both sidecars write.
+    async fn track_busy(&mut self, password: &str) -> Option<()> {
+        let mut worker = self.start_tracking(password).await?;
+        let prices = Vec::from_iter((0..PRICES).map(|number| format!("price{number}")));
+        worker.send(&format!("EXISTS {}\nPING", prices.join(" "))).await;
+        let read = worker.receive_through("+PONG\r\n").await?;
+        let mut received = read.split_once(":0\r\n")?.1.to_owned();
+        let is_writing = Cell::new(true);
+        let change_all = async |(sidecar, own): (usize, &[String])| {
+            let mut writer = self.log_in(sidecar, password).await?;
+            for price in own {
+                let change = format!("MULTI\nSET {price} 2\nAPPEND journal <{price}>\nEXEC");
+                writer.succeed(&change).await?;
+            }
+            Some(())
+        };
+        let write = async {
+            join_all(prices.chunks(PRICES / 2).enumerate().map(change_all)).await;
+            is_writing.set(false);
+        };
+        let read = async {
+            for _ in (0..READS_MAX).take_while(|_| is_writing.get()) {
+                worker.send("GET journal\nPING").await;
+                received += &worker.receive_through("+PONG\r\n").await?;
+            }
+            Some(())
+        };
+        join(write, read).await;
+        for price in &prices {
+            if let Some((before, _)) = received.split_once(&format!("<{price}>")) {
+                self.require_invalidation(price, before)?;
+            }
+        }
+        Some(())
+    }
+
+    async fn start_tracking(&self, password: &str) -> Option<Connection> {
+        let mut worker = self.log_in(self.near, password).await?;
+        worker.send("HELLO 3\nCLIENT TRACKING ON\nPING").await;
+        worker.receive_through("+PONG\r\n").await?.contains("+OK").then_some(worker)
+    }
+
+    /// `received` is all that a client got between its read of `key` and a sign of its change.
+    fn require_invalidation(&mut self, key: &str, received: &str) -> Option<()> {
+        // A sidecar invalidates all keys during a failover.
+        let is_invalid =
+            received.contains(&format!("\n{key}\r")) || received.contains("invalidate\r\n_");
+        let message = format!("no invalidation of {key} in {received:?}");
+        self.require(is_invalid, "redis-event-order", message)?;
+        self.count(Count::RedisOrderedEvents);
         Some(())
     }
 }

@@ -43,6 +43,7 @@ pub struct Sidecar {
     tasks: Tasks,
     /// The default user's is the first. All share the session.
     clients: Vec<UserClient>,
+    default_client: Client,
     listener: Listener,
     /// The operations in flight that commit staged transactions.
     staged_commits: BTreeSet<u64>,
@@ -106,6 +107,7 @@ impl Sidecar {
         let tasks = Tasks::new();
         let own_rng = Rng::new(rng.clone().next_u64());
         tasks.spawn(import::follow(source, client.clone(), options.timeout, own_rng));
+        let default_client = client.clone();
         tasks.spawn(async move {
             let (shared, mut inboxes) = SharedSidecar::new(options, None);
             let server = RespServer::new(shared.clone(), client.clone());
@@ -140,6 +142,7 @@ impl Sidecar {
             timeout,
             tasks,
             clients,
+            default_client,
             listener,
             staged_commits: BTreeSet::new(),
             logins: ConnectionLogins::default(),
@@ -148,6 +151,10 @@ impl Sidecar {
 
     pub fn listener(&self) -> Listener {
         self.listener.clone()
+    }
+
+    pub fn client(&self) -> Client {
+        self.default_client.clone()
     }
 
     pub fn is_woken(&self) -> bool {
