@@ -19,8 +19,9 @@ use super::{NamespacesContext, PERIOD};
 use crate::apps::redis::connection::{CommandOutcome, RedisConnection, request};
 use crate::threads::lock;
 
-pub const CHANNELS: [&str; 3] = ["room0", "room1", "hall"];
-const SUBSCRIPTIONS: [&str; 3] = ["SUBSCRIBE room0", "SUBSCRIBE room1", "PSUBSCRIBE hall*"];
+/// Shard channels have rows of another kind, which only a namespace's common watch orders.
+pub const PUBLICATIONS: [&str; 3] = ["PUBLISH room0", "SPUBLISH room1", "PUBLISH hall"];
+const SUBSCRIPTIONS: [&str; 3] = ["SUBSCRIBE room0", "SSUBSCRIBE room1", "PSUBSCRIBE hall*"];
 
 const NAMESPACE: NamespaceSpec = NamespaceSpec { name: "chat", is_sharded: false };
 
@@ -108,8 +109,8 @@ impl MessageClient<'_> {
     fn publish(&mut self, numbers: Range<u64>) -> Result<CommandOutcome<()>> {
         let mut transaction = vec![request("MULTI")];
         for number in numbers {
-            let channel = CHANNELS[self.rng.below(CHANNELS.len() as u64) as usize];
-            transaction.push(request(&format!("PUBLISH {channel} {number}")));
+            let command = PUBLICATIONS[self.rng.below(PUBLICATIONS.len() as u64) as usize];
+            transaction.push(request(&format!("{command} {number}")));
         }
         transaction.push(request("EXEC"));
         Ok(match ask(&mut self.publisher, &transaction)? {

@@ -13,7 +13,7 @@ use tandem_sim::rng::Rng;
 use super::NamespacesContext;
 use super::contents::{NamespaceContents, VERSION_KEY};
 use super::login::{ask, log_in, strings};
-use super::messages::CHANNELS;
+use super::messages::PUBLICATIONS;
 use crate::apps::redis::connection::{CommandOutcome, RedisConnection, request};
 use crate::nodes::SIDECARS;
 use crate::threads::lock;
@@ -68,7 +68,7 @@ impl<'a> Tenant<'a> {
         let mut transaction = vec![request("MULTI")];
         transaction.extend(self.expected.change(&version, &mut self.rng));
         // The subscriber of `messages` is in another namespace, and must never get this.
-        transaction.push(request(&format!("PUBLISH {} {version}", CHANNELS[0])));
+        transaction.push(request(&format!("{} {version}", PUBLICATIONS[0])));
         transaction.push(request("EXEC"));
         let (watch, get) = (format!("WATCH {VERSION_KEY}"), format!("GET {VERSION_KEY}"));
         let watch = ["UNWATCH", "SELECT 0", &watch, &get].map(request);
