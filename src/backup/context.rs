@@ -16,6 +16,8 @@ pub struct BackupContext {
     pub client: Client,
     /// The target of an import or a restore, and the source of an export. A backup has all.
     pub keyspace: Keyspace,
+    /// The number of databases in `keyspace`.
+    pub databases: u8,
     pub limits: ServerLimits,
     /// The timeout of each request.
     pub timeout: Duration,
@@ -33,10 +35,25 @@ impl BackupContext {
         let count = |database| block_on(session.engine().count_keys_in(database));
         Ok(match database {
             None if self.keyspace != Keyspace::Shared => {
-                self.keyspace.databases().into_iter().map(Some).map(count).sum::<Result<_, _>>()?
+                let databases = self.keyspace.databases(self.databases);
+                databases.into_iter().map(Some).map(count).sum::<Result<_, _>>()?
             }
             database => count(database)?,
         })
+    }
+
+    /// # Errors
+    /// The keyspace has fewer databases than the source of a copy or a restore.
+    pub fn require_databases(&self, count: u8) -> Result<(), BackupError> {
+        if count <= self.databases {
+            return Ok(());
+        }
+        Err(BackupError::refused(format!(
+            "the source needs {count} databases, but {} has {}; use a namespace with --databases \
+             {count}",
+            self.describe_keyspace(),
+            self.databases
+        )))
     }
 
     #[must_use]

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use tandem_client::{Error, ErrorKind, Session, block_on};
+use tandem_client::{Error, Session, block_on};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
@@ -107,11 +107,7 @@ pub fn read_failure(set: KeySet, error: Error) -> BackupError {
     const BEHIND: &str = "the key set changes faster than this machine can read it; retry under \
                           less load, or from a machine closer to the servers";
     let is_behind = matches!(error, Error::Rejected { .. });
-    let hint = match error.kind() {
-        ErrorKind::PermissionDenied => "; with namespaces, only an administrator takes snapshots",
-        _ => "",
-    };
     BackupError::from(error).reworded(|cause| {
-        format!("cannot back up key set {set}: {}{hint}", if is_behind { BEHIND } else { cause })
+        format!("cannot back up key set {set}: {}", if is_behind { BEHIND } else { cause })
     })
 }

@@ -23,6 +23,8 @@ pub struct CommandContext {
     pub credentials: ClientCredentials,
     /// Selected by `--namespace`.
     pub keyspace: Keyspace,
+    /// The number of databases in `keyspace`.
+    pub databases: u8,
     pub limits: ServerLimits,
     pub timeout: Duration,
     pub format: OutputFormat,
@@ -40,10 +42,11 @@ impl CommandContext {
     }
 
     pub fn for_backup(&self) -> BackupContext {
-        let CommandContext { keyspace, limits, timeout, .. } = *self;
+        let CommandContext { keyspace, databases, limits, timeout, .. } = *self;
         BackupContext {
             client: self.client.clone(),
             keyspace,
+            databases,
             limits,
             timeout,
             frontend: &Terminal,

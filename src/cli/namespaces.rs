@@ -6,13 +6,16 @@ use std::time::Duration;
 use tandem_backup::namespaces::{self, SHARED_NAME};
 use tandem_client::{Client, ClientCredentials, IdentityRole, block_on};
 use tandem_os::clock;
+use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
 use tandem_protocol::message::{NamespaceRequest, SettingsRequest};
 use tandem_protocol::settings::{Namespace, NamespaceChange, Namespaces};
 use tandem_protocol::time::Span;
+use tandem_server::print_stderr;
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::reachability::current_workers;
 use crate::{metaserver, status};
 
 /// A server that does not answer within this time is down, and gets the change when it returns.
@@ -20,15 +23,15 @@ const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Resolves `--namespace`, which also works without a metaserver.
+/// Resolves `--namespace`, also without a metaserver. Returns the number of databases too.
 pub fn keyspace(
     client: &Client,
     credentials: &ClientCredentials,
     name: &str,
     timeout: Duration,
-) -> Result<Keyspace, CommandError> {
+) -> Result<(Keyspace, u8), CommandError> {
     if name == SHARED_NAME {
-        return Ok(Keyspace::Shared);
+        return Ok((Keyspace::Shared, Database::COUNT));
     }
     if credentials.identity.role != IdentityRole::Admin {
         let message = "permission denied: --namespace needs an administrator; use --as with the \
@@ -36,7 +39,8 @@ pub fn keyspace(
         return Err(CommandError::refused(message.to_owned()));
     }
     let all = namespaces::list(client, timeout)?;
-    Ok(Keyspace::Namespace(all.named(name).ok_or_else(|| unknown(name))?.0))
+    let (prefix, namespace) = all.named(name).ok_or_else(|| unknown(name))?;
+    Ok((Keyspace::Namespace(prefix), namespace.options.databases))
 }
 
 pub fn unknown(name: &str) -> CommandError {
@@ -53,10 +57,15 @@ pub fn selected(context: &CommandContext) -> Result<Option<Namespace>, CommandEr
 }
 
 /// Administrators can write beyond a namespace's size, but its application cannot. Only the
-/// metaserver knows the sizes, and without it nothing is checked.
+/// metaserver knows the sizes.
 pub fn require_space(context: &CommandContext) -> Result<(), CommandError> {
     let Some(Namespace { name, .. }) = selected(context)? else { return Ok(()) };
     let overview = block_on(status::fetch(context, STATUS_TIMEOUT));
+    if overview.is_err() {
+        print_stderr(format_args!(
+            "tandem: warning: no metaserver answers, so {name} may be full without notice"
+        ));
+    }
     let mut all = overview.iter().flat_map(|it| &it.namespaces);
     if all.any(|it| it.name == name && it.size.fills(&it.options)) {
         return Err(CommandError::refused(format!(
@@ -67,12 +76,38 @@ pub fn require_space(context: &CommandContext) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// The metaserver's latest revisions.
+pub fn all(context: &CommandContext) -> Result<Namespaces, CommandError> {
+    Ok(metaserver::settings(context, SettingsRequest::Show)?.current.namespaces)
+}
+
+/// Fails unless every server that holds a replica has the metaserver's settings.
+pub fn require_enforced(context: &CommandContext) -> Result<(), CommandError> {
+    let version = metaserver::settings(context, SettingsRequest::Show)?.current.version;
+    let workers = block_on(current_workers(&context.client)).ok_or_else(|| {
+        CommandError::unavailable("the metaserver does not list the servers".to_owned())
+    })?;
+    let deadline = clock::now() + Span::from(context.timeout);
+    let request = NamespaceRequest::List { known_version: u64::MAX };
+    for server in workers.chunk_by(|one, next| one.server == next.server) {
+        let ask = || block_on(context.client.ask_worker(server[0], &request, SERVER_TIMEOUT));
+        while ask().is_none_or(|answer| answer.version() < version) {
+            if clock::now() >= deadline {
+                let message = format!("{} has not confirmed the change", server[0]);
+                return Err(CommandError::unavailable(message));
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+    Ok(())
+}
+
 /// The metaserver's latest revision.
 pub fn find(
     context: &CommandContext,
     name: &str,
 ) -> Result<(NamespacePrefix, Namespace), CommandError> {
-    let all = metaserver::settings(context, SettingsRequest::Show)?.current.namespaces;
+    let all = all(context)?;
     let (prefix, namespace) = all.named(name).ok_or_else(|| unknown(name))?;
     Ok((prefix, namespace.clone()))
 }

@@ -3,12 +3,10 @@
 //! The metaserver cannot know that: a stateful firewall without a UDP rule admits the replies to a
 //! server's own connections, and drops those of clients.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tandem_client::{AskError, Client};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, WorkerAddress};
-use tandem_protocol::view::View;
 
 /// Longer than a dial, so that its error is known.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -23,20 +21,9 @@ pub struct FailedPing {
 /// is as old as its last failed request.
 pub async fn current_workers(client: &Client) -> Option<Vec<WorkerAddress>> {
     match client.request(ClusterRequest::View, PING_TIMEOUT).await {
-        Ok(ClusterAnswer::View(view)) if !view.sets.is_empty() => Some(workers_of(&view)),
+        Ok(ClusterAnswer::View(view)) if !view.sets.is_empty() => Some(view.serving_workers()),
         _ => None,
     }
-}
-
-/// The workers of the servers that hold replicas, by server.
-pub fn workers_of(view: &View) -> Vec<WorkerAddress> {
-    let configurations = view.sets.iter().filter_map(|set| set.configuration.as_ref());
-    let members = BTreeSet::from_iter(configurations.flat_map(|it| it.members()));
-    let servers = view.servers.iter().filter(|server| members.contains(&server.member()));
-    let workers = servers.flat_map(|server| {
-        server.workers.iter().map(|&address| WorkerAddress { server: server.id, address })
-    });
-    workers.collect()
 }
 
 /// Pings all `workers` concurrently. Returns the first failure of each server.

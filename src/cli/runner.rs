@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tandem_client::{Client, ClientBuilder, ClientCredentials, ConnectError, block_on};
 use tandem_config::{RequiredRole, ResolvedClientConfig};
+use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::ServerLimits;
 use tandem_server::process::{inherited, memory, open_files};
@@ -73,11 +74,20 @@ pub fn run_client(
         let timeout =
             timeout.unwrap_or(DEFAULT_TIMEOUT + Duration::from(limits.large_write_allowance()));
         let (client, config, format) = (client.clone(), config.clone(), globals.format);
-        let keyspace = match globals.namespace.as_deref() {
-            None => Keyspace::Shared,
+        let (keyspace, databases) = match globals.namespace.as_deref() {
+            None => (Keyspace::Shared, Database::COUNT),
             Some(name) => crate::namespaces::keyspace(&client, &credentials, name, timeout)?,
         };
-        task.run(&CommandContext { client, config, credentials, keyspace, limits, timeout, format })
+        task.run(&CommandContext {
+            client,
+            config,
+            credentials,
+            keyspace,
+            databases,
+            limits,
+            timeout,
+            format,
+        })
     });
     drop(warning);
     let exit = result.unwrap_or_else(|failure| report_failure(&client, failure));

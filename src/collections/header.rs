@@ -78,11 +78,35 @@ impl fmt::Display for ValueKind {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
+#[serde(from = "EncodedId", into = "EncodedId")]
 pub struct CollectionId {
     pub loss_epoch: u64,
     pub op: u64,
     /// Distinguishes the collections of one entry.
     pub sequence: u32,
+    /// The ID of the collection's namespace, which decides who may back up its pages.
+    pub namespace: Option<[u8; 6]>,
+}
+
+/// The last varint has the sequence in its low 4 bytes. In a namespace, the namespace's ID and a
+/// byte 1 follow. Other collections therefore have the encoding of format 2.
+type EncodedId = (u64, u64, u128);
+
+impl From<CollectionId> for EncodedId {
+    fn from(CollectionId { loss_epoch, op, sequence, namespace }: CollectionId) -> EncodedId {
+        let mut last = u128::from(sequence).to_le_bytes();
+        last[4..10].copy_from_slice(&namespace.unwrap_or_default());
+        last[10] = namespace.is_some().into();
+        (loss_epoch, op, u128::from_le_bytes(last))
+    }
+}
+
+impl From<EncodedId> for CollectionId {
+    fn from((loss_epoch, op, last): EncodedId) -> CollectionId {
+        let bytes = last.to_le_bytes();
+        let namespace = (bytes[10] == 1).then(|| std::array::from_fn(|index| bytes[4 + index]));
+        CollectionId { loss_epoch, op, sequence: last as u32, namespace }
+    }
 }
 
 impl CollectionId {

@@ -19,6 +19,7 @@ mod etcd;
 mod example;
 mod keys;
 mod memory;
+mod namespaces;
 mod parse;
 mod paths;
 mod redis_users;
@@ -48,9 +49,11 @@ pub use example::loopback_example;
 #[doc(hidden)]
 pub use memory::WorkerMemory;
 #[doc(hidden)]
+pub use namespaces::DeclaredNamespace;
+#[doc(hidden)]
 pub use redis_users::RedisUser;
 #[doc(hidden)]
-pub use section::bytes_of;
+pub use section::{bytes_of, redis_bytes_of};
 pub use settings_file::SettingsDocument;
 
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};

@@ -57,8 +57,21 @@ const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
 
 pub(super) const ROOT: &[&str] = &[
-    "cluster", "limits", "meta", "server", "certs", "client", "admin", "metrics", "etcd",
-    "standby", "access", "elastic", "keys", "cache",
+    "cluster",
+    "limits",
+    "meta",
+    "server",
+    "certs",
+    "client",
+    "admin",
+    "metrics",
+    "etcd",
+    "standby",
+    "access",
+    "elastic",
+    "keys",
+    "cache",
+    "namespace",
 ];
 pub(super) const CLUSTER: &[&str] = &[
     "name",
@@ -136,6 +149,8 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
     let own = |names: Vec<Spanned<&str>>| {
         names.into_iter().map(|name| name.into_inner().to_owned()).collect()
     };
+    // Only `tandem namespace apply` uses them, but every reader of the file reports a mistake.
+    super::namespaces::declared(&root)?;
     let interval = |key, default: Span| {
         cluster.duration_within(key, NEVER).map(|given| given.map_or(default, Spanned::into_inner))
     };
@@ -596,6 +611,7 @@ mod tests {
             ("[elastic]", crate::elastic::ELASTIC),
             ("[[keys]]", crate::keys::KEYS),
             ("[[cache]]", crate::caches::CACHE),
+            ("[[namespace]]", crate::namespaces::NAMESPACE),
             ("[limits]", LIMITS),
             ("[metrics]", METRICS),
             ("[certs]", CERTS),

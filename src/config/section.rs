@@ -405,6 +405,23 @@ pub fn bytes_of(text: &str) -> Option<u64> {
     text[..digits].parse::<u64>().ok()?.checked_mul(unit)
 }
 
+/// Like `bytes_of`, and also accepts the units of `maxmemory` in `redis.conf`, such as `1gb`.
+#[must_use]
+pub fn redis_bytes_of(text: &str) -> Option<u64> {
+    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let unit: u64 = match unit.trim().to_ascii_lowercase().as_str() {
+        "k" => 1_000,
+        "m" => 1_000_000,
+        "g" => 1_000_000_000,
+        "kb" | "kib" => 1 << 10,
+        "mb" | "mib" => 1 << 20,
+        "gb" | "gib" => 1 << 30,
+        "tb" | "tib" => 1 << 40,
+        _ => return bytes_of(text),
+    };
+    number.parse::<u64>().ok()?.checked_mul(unit)
+}
+
 /// Formats a size with the largest unit that divides it, up to MiB.
 pub(super) fn size_text(bytes: impl Into<u64> + Display) -> String {
     let bytes: u64 = bytes.into();

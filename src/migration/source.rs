@@ -187,14 +187,14 @@ impl ShardClient {
     }
 
     /// The number of Tandem's databases that the server has. Most clusters have only one.
-    pub fn count_databases(&mut self) -> io::Result<u8> {
-        for database in &Database::ALL[1..] {
+    pub fn count_databases(&mut self, keyspace: Keyspace, count_max: u8) -> io::Result<u8> {
+        for database in &keyspace.databases(count_max)[1..] {
             if self.connection.request(&[b"SELECT", database.to_string().as_bytes()])?.is_err() {
                 return Ok(database.index());
             }
             self.selected = *database;
         }
-        Ok(Database::COUNT)
+        Ok(count_max)
     }
 
     /// Divides names of the selected database into pipelines of `DUMP`. The replies count towards

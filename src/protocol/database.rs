@@ -78,10 +78,42 @@ const IN_NAMESPACE: u8 = u8::MAX;
 pub struct DatabaseNumber(u8);
 
 impl DatabaseNumber {
-    /// Returns `None` if there is no database with this number.
+    /// The most databases of a namespace. The last byte value is the key of its functions.
+    pub const COUNT_MAX: u8 = FUNCTIONS;
+
+    /// Returns `None` if no keyspace can have a database with this number.
     #[must_use]
     pub fn new(number: impl TryInto<u8>) -> Option<DatabaseNumber> {
-        number.try_into().ok().filter(|it| *it < Database::COUNT).map(DatabaseNumber)
+        number.try_into().ok().filter(|it| *it < DatabaseNumber::COUNT_MAX).map(DatabaseNumber)
+    }
+
+    #[must_use]
+    pub fn get(self) -> u8 {
+        self.0
+    }
+
+    /// The key for a name in this database, without a keyspace (`keyspace::unqualify`). It is the
+    /// stored key in the shared keyspace, if that has the database.
+    #[must_use]
+    pub fn key(self, name: &Key) -> Key {
+        match Database::new(self.0) {
+            Some(database) => database.key(name),
+            None => [format!("\0tandem{{db{}}}/", self.0).as_bytes(), name].concat().into(),
+        }
+    }
+
+    /// The inverse of `key`. It also accepts the stored keys of a namespace.
+    #[must_use]
+    pub fn split(key: &[u8]) -> (DatabaseNumber, &[u8]) {
+        let above_shared = || {
+            let rest = key.strip_prefix(b"\0tandem{db")?;
+            let (digits, rest) = rest.split_at(rest.iter().position(|byte| *byte == b'}')?);
+            let number = DatabaseNumber::new(str::from_utf8(digits).ok()?.parse::<u8>().ok()?)?;
+            let is_canonical = number.0 >= Database::COUNT && matches!(digits[0], b'1'..=b'9');
+            is_canonical.then_some((number, rest.strip_prefix(b"}/")?))
+        };
+        let (database, name) = Database::split(key);
+        above_shared().unwrap_or((database.number(), name))
     }
 }
 
@@ -98,6 +130,7 @@ enum DatabasePrefix {
 }
 
 impl Database {
+    /// The number of databases of the shared keyspace, and of a namespace by default.
     pub const COUNT: u8 = 16;
 
     /// Database 0 of the shared keyspace, which has all keys without a database prefix.
@@ -116,18 +149,13 @@ impl Database {
     /// A database of the shared keyspace, or `None` if it has none with this number.
     #[must_use]
     pub fn new(index: impl TryInto<u8>) -> Option<Database> {
-        DatabaseNumber::new(index).map(|number| Keyspace::Shared.database(number))
+        Keyspace::Shared.numbered(index)
     }
 
-    pub(crate) fn in_keyspace(keyspace: Keyspace, DatabaseNumber(number): DatabaseNumber) -> Self {
-        Database(match keyspace {
-            Keyspace::Shared => DatabasePrefix::Shared(number),
-            Keyspace::Namespace(namespace) => {
-                let mut prefix = [number; NamespacePrefix::BYTES + 1];
-                prefix[..NamespacePrefix::BYTES].copy_from_slice(namespace.as_bytes());
-                DatabasePrefix::Namespace(prefix)
-            }
-        })
+    pub(crate) fn in_namespace(namespace: NamespacePrefix, number: DatabaseNumber) -> Database {
+        let mut prefix = [number.0; NamespacePrefix::BYTES + 1];
+        prefix[..NamespacePrefix::BYTES].copy_from_slice(namespace.as_bytes());
+        Database(DatabasePrefix::Namespace(prefix))
     }
 
     #[must_use]
@@ -139,10 +167,10 @@ impl Database {
         }
     }
 
-    /// Another database of the same keyspace.
+    /// Another database of the same keyspace, or this one if the keyspace cannot have that.
     #[must_use]
     pub fn select(self, number: DatabaseNumber) -> Database {
-        self.keyspace().database(number)
+        self.keyspace().numbered(number.0).unwrap_or(self)
     }
 
     #[must_use]
@@ -150,7 +178,7 @@ impl Database {
         DatabaseNumber(self.index())
     }
 
-    /// Below `Database::COUNT`.
+    /// In the shared keyspace, it is below `Database::COUNT`.
     #[must_use]
     #[inline]
     pub fn index(self) -> u8 {
@@ -195,7 +223,7 @@ impl Database {
             let numbered =
                 rest.split_first().and_then(|(it, name)| Some((DatabaseNumber::new(*it)?, name)));
             let (number, name) = numbered.unwrap_or((DatabaseNumber(0), rest));
-            return (Keyspace::Namespace(namespace).database(number), name);
+            return (Database::in_namespace(namespace, number), name);
         }
         let named = |&it: &Database| Some((it, key.strip_prefix(it.prefix())?));
         if !key.starts_with(b"\0tandem{db") {
@@ -253,8 +281,7 @@ impl<'de> Visitor<'de> for DatabaseDecoder {
         let database = match fields.next_element::<u8>()? {
             Some(IN_NAMESPACE) => {
                 fields.next_element::<EncodedDatabase>()?.and_then(|(id, set, number)| {
-                    let keyspace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId(id), set));
-                    Some(keyspace.database(DatabaseNumber::new(number)?))
+                    Keyspace::Namespace(NamespacePrefix::new(NamespaceId(id), set)).numbered(number)
                 })
             }
             number => number.and_then(Database::new),
@@ -303,11 +330,12 @@ mod tests {
     #[test]
     fn a_database_of_a_namespace_has_a_longer_encoding() {
         let prefix = NamespacePrefix::new(NamespaceId(*b"abcdef"), Some(KeySet(7)));
-        let databases = [Database::ALL[3], Keyspace::Namespace(prefix).databases()[3]];
+        let databases =
+            [Database::ALL[3], Keyspace::Namespace(prefix).databases(Database::COUNT)[3]];
         let encoded = postcard::to_stdvec(&databases).expect("they encode");
         assert_eq!(encoded, b"\x03\xffabcdef\x01\x07\x03");
         assert_eq!(postcard::from_bytes(&encoded), Ok(databases));
-        assert!(postcard::from_bytes::<Database>(b"\xffabcdef\x01\x07\x10").is_err());
+        assert!(postcard::from_bytes::<Database>(b"\xffabcdef\x01\x07\xff").is_err());
     }
 
     #[test]

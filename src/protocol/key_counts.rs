@@ -138,7 +138,7 @@ mod tests {
     fn each_namespace_has_its_own_counts() {
         let [one, two] =
             [1, 2].map(|id| Keyspace::Namespace(NamespacePrefix::new(NamespaceId([id; 6]), None)));
-        let databases = [one.databases()[0], one.databases()[1], two.databases()[0]];
+        let databases = [one.first_database(), one.databases(2)[1], two.first_database()];
         let key = |index: usize, name: &'static str| databases[index].key(&name.into());
         let keys = [key(0, "a"), key(0, ""), key(2, "a"), one.functions_key()];
         let mut counts = KeyCounts::from_iter(&keys);

@@ -11,7 +11,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::database::{Database, DatabaseNumber, SHARED_FUNCTIONS_KEY};
-use crate::system::{SYSTEM_END, SYSTEM_PREFIX};
+use crate::system::{NotificationKind, SYSTEM_END, SYSTEM_PREFIX};
 use crate::types::{Key, KeySet};
 
 /// A key that is above the keys of all namespaces, and below all other keys above them.
@@ -67,8 +67,18 @@ pub fn unqualify(key: &Key) -> Key {
     match Keyspace::of(key) {
         Keyspace::Shared => key.clone(),
         own if *key == own.functions_key() => Keyspace::Shared.functions_key(),
-        Keyspace::Namespace(_) => Keyspace::Shared.same_key(key),
+        Keyspace::Namespace(_) => {
+            let (number, name) = DatabaseNumber::split(key);
+            number.key(&key.slice_ref(name))
+        }
     }
+}
+
+/// A stored key or a channel for an error message. A namespace's application knows only its name.
+#[must_use]
+pub fn shown_name(key: &[u8]) -> &[u8] {
+    let subject = NotificationKind::split(key).map_or(key, |(_, subject)| subject);
+    if Keyspace::of(subject) == Keyspace::Shared { key } else { Database::split(subject).1 }
 }
 
 impl Keyspace {
@@ -89,14 +99,24 @@ impl Keyspace {
     }
 
     #[must_use]
-    pub fn database(self, number: DatabaseNumber) -> Database {
-        Database::in_keyspace(self, number)
+    pub fn first_database(self) -> Database {
+        match self {
+            Keyspace::Shared => Database::DEFAULT,
+            Keyspace::Namespace(prefix) => {
+                Database::in_namespace(prefix, DatabaseNumber::default())
+            }
+        }
     }
 
-    /// Returns `None` if there is no database with this number.
+    /// Returns `None` if the keyspace cannot have this database. How many a namespace has is one
+    /// of its options.
     #[must_use]
     pub fn numbered(self, number: impl TryInto<u8>) -> Option<Database> {
-        DatabaseNumber::new(number).map(|number| self.database(number))
+        let number = DatabaseNumber::new(number)?;
+        match self {
+            Keyspace::Shared => Database::ALL.get(usize::from(number.get())).copied(),
+            Keyspace::Namespace(prefix) => Some(Database::in_namespace(prefix, number)),
+        }
     }
 
     /// The inverse of `unqualify`. A key of this keyspace stays as it is.
@@ -107,7 +127,8 @@ impl Keyspace {
         } else if key == SHARED_FUNCTIONS_KEY {
             self.functions_key()
         } else {
-            self.same_key(key)
+            let (number, name) = DatabaseNumber::split(key);
+            self.first_database().select(number).key(&key.slice_ref(name))
         }
     }
 
@@ -117,21 +138,16 @@ impl Keyspace {
         if prefix.is_empty() { Key::copy_from_slice(self.prefix()) } else { self.qualify(prefix) }
     }
 
-    fn same_key(self, key: &Key) -> Key {
-        let (database, name) = Database::split(key);
-        self.database(database.number()).key(&key.slice_ref(name))
-    }
-
     /// The key set of a namespace that is not sharded.
     #[must_use]
     pub fn key_set(self) -> Option<KeySet> {
         if let Keyspace::Namespace(prefix) = self { prefix.key_set() } else { None }
     }
 
-    /// In the order of their numbers.
+    /// The first `count` databases, in the order of their numbers.
     #[must_use]
-    pub fn databases(self) -> [Database; Database::COUNT as usize] {
-        Database::ALL.map(|shared| self.database(shared.number()))
+    pub fn databases(self, count: u8) -> Vec<Database> {
+        (0..count).map_while(|number| self.numbered(number)).collect()
     }
 
     /// The key with the libraries of the clients that may use the whole keyspace (rule 72).
@@ -225,7 +241,7 @@ mod tests {
     }
 
     fn keys(keyspace: Keyspace, name: &'static str) -> [Key; Database::COUNT as usize] {
-        keyspace.databases().map(|database| database.key(&name.into()))
+        Database::ALL.map(|it| keyspace.first_database().select(it.number()).key(&name.into()))
     }
 
     #[test]
@@ -244,7 +260,7 @@ mod tests {
         let names = Vec::from_iter(names.chain([Key::new()]));
         for keyspace in namespaces {
             assert!(is_functions_key(&keyspace.functions_key()));
-            for database in keyspace.databases() {
+            for database in keyspace.databases(DatabaseNumber::COUNT_MAX) {
                 for name in &names {
                     let key = database.key(name);
                     assert_eq!(Database::split(&key), (database, &name[..]));

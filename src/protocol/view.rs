@@ -3,6 +3,7 @@
 //! The metaserver's durable view is authoritative. Servers and clients merge `Update`s, which is
 //! commutative, idempotent and monotonic: a higher epoch replaces a lower one.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use super::placement::Partitioner;
 use super::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
 };
+use crate::message::WorkerAddress;
 
 /// The state of a key set, as the metaserver sees it.
 #[derive(
@@ -96,6 +98,18 @@ pub struct View {
 }
 
 impl View {
+    /// The workers of the servers that hold replicas, by server.
+    #[must_use]
+    pub fn serving_workers(&self) -> Vec<WorkerAddress> {
+        let configurations = self.sets.iter().filter_map(|set| set.configuration.as_ref());
+        let members = BTreeSet::from_iter(configurations.flat_map(|it| it.members()));
+        let servers = self.servers.iter().filter(|server| members.contains(&server.member()));
+        let workers = servers.flat_map(|server| {
+            server.workers.iter().map(|&address| WorkerAddress { server: server.id, address })
+        });
+        workers.collect()
+    }
+
     /// The mapping of keys to key sets. Its count is 0 in an empty view.
     #[must_use]
     pub fn spread(&self) -> Partitioner {

@@ -22,9 +22,9 @@
 //! | `follow/` | applies the replication stream of a Redis server, for `import --follow` |
 //! | `pubsub/` | delivers published messages, keyspace notifications and invalidations |
 //! | `state/` | what the connections of a thread share, and what all threads share |
-//! | `introspection/` | `INFO`, `CONFIG`, `COMMAND` and the readiness probe |
+//! | `introspection/` | `INFO`, `CONFIG`, `COMMAND`, `SENTINEL` and the readiness probe |
 //! | `connection/` | one client: buffers, command order, `MULTI`, blocking and subscriptions |
-//! | `server/` | the listening socket |
+//! | `server/` | the listening sockets |
 //!
 //! Only `server/` opens sockets. A connection gets byte streams, and reaches the cluster only
 //! through its `Client`, so the simulator runs all other modules in virtual time.
@@ -50,6 +50,7 @@ pub use commands::missing_feature;
 pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;
 pub use executor::{PrimaryLink, ScriptExecutor};
 pub use introspection::monitor::SidecarClientCounts;
+pub use introspection::sentinel::SentinelOptions;
 pub use options::SidecarOptions;
 #[cfg(feature = "hooks")]
 pub use random::seed_thread;
@@ -58,7 +59,9 @@ pub use state::RespServer;
 pub use state::clients::ClientSocketAddresses;
 pub use state::namespaces::NamespaceConnector;
 pub use state::reports::SidecarLocation;
-pub use state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar, SnapshotSource};
+pub use state::shared::{
+    ClientStreamHalves, NamespaceSnapshotSource, RespTlsHandshake, SharedSidecar, SnapshotSource,
+};
 pub use state::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
 pub use state::threads::SidecarThreadInbox;
 pub use state::users::{DEFAULT_USER, PasswordCheck, UserDefinition, UserIdentity};

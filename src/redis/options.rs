@@ -3,7 +3,7 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use tandem_protocol::database::{Database, DatabaseNumber};
+use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::Keyspace;
 
 /// The sidecar's options.
@@ -48,7 +48,7 @@ impl SidecarOptions {
         if keyspace == Keyspace::Shared {
             return self.clone();
         }
-        let database = keyspace.database(DatabaseNumber::default());
+        let database = keyspace.first_database();
         let channel_database = database;
         SidecarOptions {
             database,

@@ -1,7 +1,9 @@
 //! Answers a connection's requests about namespaces, at servers and at the metaserver (rule 84).
 
 use aws_lc_rs::digest::{SHA256, digest};
-use tandem_protocol::message::{ClusterAnswer, NamespacePassword, NamespaceRequest};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, NamespacePassword, NamespaceRequest,
+};
 use tandem_protocol::settings::{ConnectionLogins, NamespaceDirectory, PasswordHash};
 
 #[must_use]
@@ -21,5 +23,8 @@ pub(crate) fn answer(
             logins.log_in(directory, hash_password(password), *version)
         }
         NamespaceRequest::List { known_version } => logins.list(directory, *known_version),
+        NamespaceRequest::Configure { .. } => {
+            return ClusterAnswer::Refused(ClusterRefusal::NotMetaserver);
+        }
     }))
 }

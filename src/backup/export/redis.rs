@@ -3,7 +3,6 @@
 use std::io::{self, BufWriter, Seek, Write};
 use std::time::Duration;
 
-use tandem_protocol::database::Database;
 use tandem_rdb::reader::describe_key;
 use tandem_rdb::writer::{RdbVersion, RdbWriter};
 use tandem_rdb::{functions, payload};
@@ -31,10 +30,10 @@ struct TargetPrimary {
     slots: Option<HashSlots>,
     may_have_keys: bool,
     clock: ServerClock,
-    database: Database,
+    database: u8,
     unsent: Vec<u8>,
     /// The database and the name of the key of each command that has no reply yet.
-    unanswered: Vec<(Database, Vec<u8>)>,
+    unanswered: Vec<(u8, Vec<u8>)>,
 }
 
 /// A Redis server or cluster that an export replaces the data of.
@@ -57,7 +56,7 @@ impl Snapshot {
         let mut writer = RdbWriter::new(BufWriter::new(out), version)?;
         let count = self.for_each(prefix, &mut |key| {
             self.warn_if_version_matters(&key, version);
-            let written = writer.key(key.database.index(), key.name, key.deadline_ms, key.value);
+            let written = writer.key(key.database, key.name, key.deadline_ms, key.value);
             written.map_err(|error| failure(&key, error))
         })?;
         self.functions(version).map_or(Ok(()), |functions| writer.functions(functions))?;
@@ -84,7 +83,7 @@ impl RedisTarget<'_> {
         let is_cluster = primaries.iter().any(|primary| primary.slots.is_some());
         let checked = snapshot.for_each(prefix, &mut |key| {
             snapshot.warn_if_version_matters(&key, self.version);
-            if is_cluster && key.database != Database::DEFAULT {
+            if is_cluster && key.database != 0 {
                 let message = format!("a Redis Cluster cannot store {}", key.describe());
                 return Err(io::Error::other(message).into());
             }
@@ -225,7 +224,7 @@ impl TargetPrimary {
         out.flush()?;
         for (database, name) in std::mem::take(&mut self.unanswered) {
             self.connection.reply('+').map_err(|error| {
-                let key = describe_key(&name, database.index().into());
+                let key = describe_key(&name, database.into());
                 io::Error::other(format!("{key}: {error}"))
             })?;
         }

@@ -13,7 +13,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_os::clock;
-use tandem_protocol::database::{Database, SHARED_FUNCTIONS_KEY, is_functions_key, is_import_key};
+use tandem_protocol::database::{
+    DatabaseNumber, SHARED_FUNCTIONS_KEY, is_functions_key, is_import_key,
+};
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::system::PageKey;
@@ -56,7 +58,7 @@ pub struct Snapshot {
 }
 
 pub struct SnapshotKey<'a> {
-    pub database: Database,
+    pub database: u8,
     pub name: &'a [u8],
     /// A Unix time in milliseconds.
     pub deadline_ms: Option<i64>,
@@ -65,7 +67,7 @@ pub struct SnapshotKey<'a> {
 
 impl SnapshotKey<'_> {
     pub fn describe(&self) -> String {
-        describe_key(self.name, self.database.index().into())
+        describe_key(self.name, self.database.into())
     }
 }
 
@@ -266,8 +268,8 @@ impl Snapshot {
                 }
                 continue;
             }
-            let (database, name) = Database::split(&key);
-            sink(SnapshotKey { database, name, deadline_ms, value })?;
+            let (number, name) = DatabaseNumber::split(&key);
+            sink(SnapshotKey { database: number.get(), name, deadline_ms, value })?;
         }
         Ok(())
     }

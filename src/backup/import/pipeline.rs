@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use encoding_rs::Encoding;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::{Database, DatabaseNumber, SHARED_FUNCTIONS_KEY};
 use tandem_protocol::keyspace::Keyspace;
 
 use super::decoding::PeekedInput;
@@ -78,16 +78,17 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
             }
         };
     let mut writer = ImportWriter::new(context, import.outstanding, ttl_start, progress);
+    let target_key = |key: &[u8]| {
+        let key = prefixed(context.keyspace, prefix, key);
+        context.require_databases(Database::split(&key).0.index() + 1).map(|()| key)
+    };
     let written = items.into_iter().try_for_each(|item| {
         match item.map_err(|cause| BackupError::local(format!("{cause} ({})", import.name())))? {
             ImportItem::Record(record) => {
-                writer.put(ImportRecord {
-                    key: prefixed(context.keyspace, prefix, &record.key),
-                    ..record
-                });
+                writer.put(ImportRecord { key: target_key(&record.key)?, ..record });
             }
             ImportItem::Collection(mut collection) => {
-                collection.key = prefixed(context.keyspace, prefix, &collection.key);
+                collection.key = target_key(&collection.key)?;
                 writer.put_collection(*collection)?;
             }
             ImportItem::Skipped => writer.counts.skipped += 1,
@@ -106,13 +107,22 @@ pub(super) fn prefixed(keyspace: Keyspace, prefix: &[u8], key: &[u8]) -> Bytes {
     if Keyspace::of(key) != Keyspace::Shared && prefix.is_empty() {
         return Bytes::copy_from_slice(key);
     }
-    let (database, name) = Database::split(key);
     if key.is_empty() && prefix.is_empty() {
         // The cluster refuses it. Only an RDB file or an export has the empty name of a database.
         return Bytes::new();
     }
-    let key = database.key(&[prefix, name].concat().into());
-    if database.keyspace() == Keyspace::Shared { keyspace.qualify(&key) } else { key }
+    let (database, name) = Database::split(key);
+    let (database, name) = match (database.keyspace(), keyspace) {
+        (Keyspace::Shared, Keyspace::Namespace(_)) => {
+            let (number, name) = DatabaseNumber::split(key);
+            (keyspace.first_database().select(number), name)
+        }
+        _ => (database, name),
+    };
+    if key == SHARED_FUNCTIONS_KEY && prefix.is_empty() {
+        return keyspace.functions_key();
+    }
+    database.key(&[prefix, name].concat().into())
 }
 
 pub(super) fn open<'a>(

@@ -150,6 +150,7 @@ pub fn options_of(
 ) -> RdbImportOptions {
     RdbImportOptions {
         keyspace: context.keyspace,
+        databases: context.databases,
         prefix: import.prefix.clone(),
         database: import.server.as_ref().and_then(|it| it.server.url.database),
         slots: None,

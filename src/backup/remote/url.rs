@@ -5,7 +5,7 @@
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
-use tandem_protocol::database::Database;
+use tandem_protocol::database::DatabaseNumber;
 
 use crate::BackupError;
 
@@ -55,10 +55,12 @@ impl RedisUrl {
         };
         let url = url.ok_or_else(|| BackupError::local(INVALID))?;
         match url.database {
-            Some(number) if Database::new(number).is_none() => Err(BackupError::local(format!(
-                "cannot import database {number}: Tandem has the databases 0 to {}",
-                Database::COUNT - 1
-            ))),
+            Some(number) if DatabaseNumber::new(number).is_none() => {
+                Err(BackupError::local(format!(
+                    "cannot import database {number}: a namespace can have the databases 0 to {}",
+                    DatabaseNumber::COUNT_MAX - 1
+                )))
+            }
             _ => Ok(Some(url)),
         }
     }

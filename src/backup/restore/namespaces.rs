@@ -18,6 +18,9 @@ pub(super) fn plan(
     let from = options.from_namespace.as_deref().unwrap_or(namespaces::SHARED_NAME);
     let mut map = KeyspaceMap::only(namespaces::find(saved, from)?, context.keyspace);
     let mut missing = Vec::new();
+    if let Some(source) = saved.iter().find(|it| it.namespace.name == from) {
+        context.require_databases(source.namespace.options.databases)?;
+    }
     if options.from_namespace.is_some() || !options.prefixes.is_empty() || saved.is_empty() {
         return Ok((map, missing));
     }
@@ -34,6 +37,19 @@ pub(super) fn plan(
         }
         match current.live.keys().find(is_same).copied().or_else(|| Some(current.named(name)?.0)) {
             Some(prefix) => {
+                let databases = current.live[&prefix].options.databases;
+                let target = BackupContext {
+                    keyspace: Keyspace::Namespace(prefix),
+                    databases,
+                    ..context.clone()
+                };
+                target.require_databases(namespace.namespace.options.databases).map_err(
+                    |error| {
+                        error.reworded(|cause| {
+                            format!("cannot restore the namespace {name}: {cause}")
+                        })
+                    },
+                )?;
                 if prefix.id() != namespace.prefix.id() {
                     context.frontend.warn(&format!(
                         "the namespace {name} exists already, and keeps its password and options"

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 
 use tandem_client::{Error, ErrorKind, Only, Session, Ttl, Unknown, Value, WriteBatch, block_on};
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::shown_name;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 
@@ -134,6 +135,7 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), BackupE
             }));
         }
     };
+    let key = shown_name(key);
     let shown = text::escaped(&key[..key.len().min(KEY_SHOWN_MAX)]);
     let message = format!(
         "{part} {shown} is {bytes} bytes long, but the cluster's limit is {limit}; raise \

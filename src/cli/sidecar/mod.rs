@@ -2,6 +2,7 @@
 
 mod monitoring;
 mod probes;
+mod sentinel;
 mod snapshots;
 mod threads;
 mod users;
@@ -31,6 +32,7 @@ use crate::failure::CommandError;
 use crate::parser::globals::GlobalOptions;
 use crate::parser::values::duration;
 use monitoring::{CommandLatencies, SidecarMetricsSource};
+use sentinel::SentinelPlan;
 use threads::{ServingThreadPlan, ThreadGroup};
 use users::UsersFile;
 
@@ -71,12 +73,15 @@ pub struct Args {
     #[arg(long, value_name = "FILE", requires = "resp_tls_cert", help_heading = HEADING)]
     resp_tls_client_ca: Option<PathBuf>,
 
+    #[command(flatten)]
+    sentinel: sentinel::Args,
+
     /// Serve /metrics, /livez and /readyz over HTTP on PORT (loopback) or HOST:PORT [default: off]
     #[arg(long, value_name = "ADDRESS", help_heading = HEADING)]
     resp_metrics: Option<String>,
 
-    /// Database of a new connection. Each of the databases 1 to 15 is one key set, which makes
-    /// job queues faster.
+    /// Database of a new connection to the shared keyspace, where each of the databases 1 to 15 is
+    /// one key set.
     #[arg(long, value_name = "N", default_value = "0", value_parser = database)]
     #[arg(help_heading = HEADING)]
     resp_database: Database,
@@ -168,7 +173,8 @@ impl Args {
             _ => Err(format!("--resp-metrics expects PORT or HOST:PORT, not {address}")),
         });
         let metrics = metrics.transpose()?;
-        Ok(Some(RunSidecarTask { listen, tls, metrics, args: self }))
+        let sentinel = self.sentinel.validate(&listen)?;
+        Ok(Some(RunSidecarTask { listen, tls, metrics, sentinel, args: self }))
     }
 }
 
@@ -232,6 +238,7 @@ pub struct RunSidecarTask {
     tls: Option<TlsIdentity>,
     /// `HOST:PORT`.
     metrics: Option<String>,
+    sentinel: Option<SentinelPlan>,
     args: Args,
 }
 
@@ -297,7 +304,7 @@ impl RunSidecarTask {
             threads: args.resp_threads,
             timeout,
         };
-        let listen = self.listen.clone();
+        let (listen, sentinel) = (self.listen.clone(), self.sentinel.clone());
         let cluster = credentials.identity.cluster.clone();
         let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
         let default_identity = users::identity(config, &credentials, &builder, timeout);
@@ -343,6 +350,9 @@ impl RunSidecarTask {
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
             sidecar.register(SidecarLocation { host, address: at }, default_identity).await;
+            sidecar
+                .namespace_snapshots
+                .get_or_init(|| snapshots::namespace_source(builder.clone(), timeout));
             sidecar.enable_namespaces(Box::new(move |logins| {
                 users::connect_local(builder.clone().with_logins(logins))
             }));
@@ -356,10 +366,23 @@ impl RunSidecarTask {
                     None => std::future::pending().await,
                 }
             };
+            let sentinel = match sentinel {
+                Some(plan) => Some(plan.listen().await?),
+                None => None,
+            };
+            let serve_sentinel = async {
+                match sentinel {
+                    Some((socket, options)) => {
+                        sidecar.clone().serve_sentinel(socket, options).await
+                    }
+                    None => std::future::pending().await,
+                }
+            };
             notify::ready();
             let has_failed = tokio::select! {
                 () = sidecar.accept(socket) => false,
                 () = reload_users => false,
+                () = serve_sentinel => false,
                 () = next_signal(&mut signals) => false,
                 () = stop.wait() => true,
             };

@@ -7,7 +7,7 @@ use tandem_client::Client;
 use tandem_protocol::message::WorkerAddress;
 use tandem_redis::SharedSidecar;
 
-use crate::reachability::{FailedPing, PING_TIMEOUT, current_workers, ping_all, workers_of};
+use crate::reachability::{FailedPing, PING_TIMEOUT, current_workers, ping_all};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -20,7 +20,8 @@ pub async fn run(sidecar: Arc<SharedSidecar>, client: Client) {
     let mut round = 0;
     while !client.has_stopped() {
         if workers.is_empty() {
-            workers = client.view(PING_TIMEOUT).await.map(|it| workers_of(&it)).unwrap_or_default();
+            workers =
+                client.view(PING_TIMEOUT).await.map(|it| it.serving_workers()).unwrap_or_default();
         }
         let mut failures = ping_all(&client, &workers).await;
         round += 1;

@@ -10,8 +10,10 @@ use tandem_backup::{
     BackupContext, BackupError, Frontend, Progress, ProgressSink, SignalCheck, Stage,
 };
 use tandem_client::{ClientBuilder, block_on};
+use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::ServerLimits;
-use tandem_redis::SnapshotSource;
+use tandem_redis::{NamespaceSnapshotSource, SnapshotSource};
 
 use crate::failure::CommandError;
 
@@ -36,19 +38,27 @@ impl Frontend for SidecarFrontend {
 
 /// Each snapshot has a client of its own, with the sidecar's identity.
 pub fn source(builder: ClientBuilder, timeout: Duration) -> SnapshotSource {
-    Arc::new(move || {
-        let client = builder.clone().connect().map_err(|error| error.to_string())?;
-        let (limits, frontend) = (ServerLimits::default(), &SidecarFrontend);
-        let file = write(&BackupContext {
-            client: client.clone(),
-            keyspace: Default::default(),
-            limits,
-            timeout,
-            frontend,
-        });
-        block_on(client.close());
-        file.map_err(|error| error.message)
-    })
+    Arc::new(move || take(builder.clone(), Keyspace::Shared, timeout))
+}
+
+pub fn namespace_source(builder: ClientBuilder, timeout: Duration) -> NamespaceSnapshotSource {
+    Arc::new(move |keyspace, logins| take(builder.clone().with_logins(logins), keyspace, timeout))
+}
+
+fn take(builder: ClientBuilder, keyspace: Keyspace, timeout: Duration) -> Result<File, String> {
+    let client = builder.connect().map_err(|error| error.to_string())?;
+    let (limits, frontend) = (ServerLimits::default(), &SidecarFrontend);
+    let file = write(&BackupContext {
+        client: client.clone(),
+        keyspace,
+        // A snapshot has the keys of all databases, whatever their number.
+        databases: Database::COUNT,
+        limits,
+        timeout,
+        frontend,
+    });
+    block_on(client.close());
+    file.map_err(|error| error.message)
 }
 
 fn write(context: &BackupContext) -> Result<File, CommandError> {

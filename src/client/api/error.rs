@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use tandem_protocol::database::Database;
-use tandem_protocol::keyspace::Keyspace;
+use tandem_protocol::keyspace;
 use tandem_protocol::message::{Refusal, Rejection};
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
@@ -392,7 +391,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
 /// Describes an operation and its key for an error message. Long keys are truncated.
 pub(crate) fn describe(verb: &str, key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
-    let key = if Keyspace::of(key) == Keyspace::Shared { key } else { Database::split(key).1 };
+    let key = keyspace::shown_name(key);
     if key.len() <= SHOWN_BYTES_MAX {
         return format!("{verb} {}", text::in_quotes(key));
     }

@@ -29,9 +29,9 @@ use super::snapshot::Snapshot;
 use crate::compat::ttl_list::list_ttls;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
-use crate::engine::Engine;
 use crate::engine::Recipient;
 use crate::engine::pipeline::PipelineBatch;
+use crate::engine::{Engine, MemoryShare};
 use crate::runtime::cluster_requests::AskError;
 use crate::runtime::mailbox::{
     self, ClusterRequestRoute, ConsistencyOptions, EventLoopMailbox, SessionPurpose,
@@ -108,7 +108,7 @@ impl Client {
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         let timeout = self.shared.timeout;
         let terms = ConsistencyOptions::default();
-        Session { open, timeout, commit_timeout: None, recipients: None, terms }
+        Session { open, timeout, commit_timeout: None, recipients: None, memory_share: None, terms }
     }
 
     /// Returns the cluster's maximum key and value sizes. A client without a `cluster.toml` gets
@@ -303,6 +303,8 @@ pub struct Session {
     pub(crate) commit_timeout: Option<Span>,
     /// See `with_recipients`.
     pub(crate) recipients: Option<Arc<[Recipient]>>,
+    /// See `with_memory_share`.
+    pub(crate) memory_share: Option<MemoryShare>,
     terms: ConsistencyOptions,
 }
 

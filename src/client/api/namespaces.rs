@@ -71,7 +71,9 @@ impl Client {
         Ok(answers.await.into_iter().flatten().collect())
     }
 
-    async fn ask_worker(
+    /// Returns `None` if the worker does not answer.
+    #[doc(hidden)]
+    pub async fn ask_worker(
         &self,
         worker: WorkerAddress,
         request: &NamespaceRequest,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use tandem_protocol::keyspace::shown_name;
 use tandem_protocol::message::Ttl;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
@@ -47,8 +48,8 @@ impl fmt::Display for CommitError {
             CommitError::Apart { one, other } => write!(
                 f,
                 "the transaction failed with no effect: {} and {} are in different key sets",
-                text::in_quotes(one),
-                text::in_quotes(other)
+                text::in_quotes(shown_name(one)),
+                text::in_quotes(shown_name(other))
             ),
             CommitError::Failed(error) => error.fmt(f),
         }

@@ -46,10 +46,15 @@ async fn scan_and_replay(session: &Session, set: KeySet) -> crate::Result<Option
             after,
             items_max: PAGE_MAX,
             bytes_max: PAGE_MAX,
-            may_skip: false,
+            may_skip: true,
         };
-        let Reply::Rows { rows, more, .. } = session.engine().execute(scan).await? else {
-            return Ok(None);
+        let (rows, more) = match session.engine().execute(scan).await? {
+            Reply::Rows { rows, more, .. } => (rows, more),
+            Reply::Skipped { through, .. } => {
+                after = Some(through);
+                continue;
+            }
+            _ => return Ok(None),
         };
         (after, has_more) = (rows.last().map(|row| row.key.clone()), more);
         apply(rows);

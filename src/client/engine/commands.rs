@@ -1,10 +1,11 @@
 //! Typed commands and replies, and the kinds of sessions that the sidecar needs.
 
-use std::sync::atomic::Ordering;
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Command, LeaseState, Refusal, Reply};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::LeaseId;
@@ -30,8 +31,9 @@ pub enum PageOrDamage {
 impl<'a> Engine<'a> {
     /// The transactions that have started a write in several key sets since the previous call.
     #[must_use]
-    pub fn take_two_phase_commits(&self) -> u64 {
-        self.mailbox().two_phase_commits.swap(0, Ordering::Relaxed)
+    pub fn take_two_phase_commits(&self, keyspace: Keyspace) -> u64 {
+        let counts = self.mailbox().two_phase_commits.lock();
+        counts.unwrap_or_else(PoisonError::into_inner).remove(&keyspace).unwrap_or(0)
     }
 
     /// The maximum value length in `Client::limits`, in bytes.

@@ -22,6 +22,10 @@ pub struct MemoryPool {
     released: Notify,
 }
 
+/// The reservations of one namespace. Together, they leave a ninth of the pool to the others.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryShare(Arc<AtomicUsize>);
+
 #[derive(Default)]
 struct PoolUsage {
     reserved_bytes: usize,
@@ -31,6 +35,7 @@ struct PoolUsage {
 /// The memory of one command. It only grows, and is released on drop.
 pub struct MemoryReservation {
     pool: Arc<MemoryPool>,
+    share: Option<MemoryShare>,
     /// The command's share of `PoolUsage::reserved_bytes`. This field and the next change only
     /// under the pool's lock.
     bytes: AtomicUsize,
@@ -49,9 +54,10 @@ impl MemoryPool {
         })
     }
 
-    fn reserve(self: &Arc<MemoryPool>) -> MemoryReservation {
+    fn reserve(self: &Arc<MemoryPool>, share: Option<MemoryShare>) -> MemoryReservation {
         MemoryReservation {
             pool: self.clone(),
+            share,
             bytes: AtomicUsize::new(0),
             is_exempt: AtomicBool::new(false),
         }
@@ -76,19 +82,32 @@ impl MemoryReservation {
             return true;
         }
         let others = usage.reserved_bytes - held;
-        if others.saturating_add(wanted) <= self.pool.bytes_max {
+        let bytes_max = self.pool.bytes_max;
+        let fits = |share: &MemoryShare| {
+            (share.0.load(Relaxed) - held).saturating_add(wanted) <= bytes_max - bytes_max / 9
+        };
+        if others.saturating_add(wanted) <= bytes_max && self.share.as_ref().is_none_or(fits) {
             usage.reserved_bytes = others + wanted;
-            self.bytes.store(wanted, Relaxed);
+            self.set_bytes(wanted);
         } else if usage.has_exempt_command {
             return false;
         } else {
             // This command becomes the exempt one. It returns its share, which may unblock others.
             *usage = PoolUsage { reserved_bytes: others, has_exempt_command: true };
-            self.bytes.store(0, Relaxed);
+            self.set_bytes(0);
             self.is_exempt.store(true, Relaxed);
             self.pool.released.notify_waiters();
         }
         true
+    }
+
+    /// The caller holds the pool's lock.
+    fn set_bytes(&self, bytes: usize) {
+        let held = self.bytes.swap(bytes, Relaxed);
+        if let Some(share) = &self.share {
+            // The addition wraps around, so it also subtracts.
+            share.0.fetch_add(bytes.wrapping_sub(held), Relaxed);
+        }
     }
 
     /// Grows the reservation to at least `bytes`.
@@ -127,6 +146,7 @@ impl Drop for MemoryReservation {
         if bytes > 0 || is_exempt {
             let mut usage = self.pool.usage();
             usage.reserved_bytes -= bytes;
+            self.set_bytes(0);
             usage.has_exempt_command &= !is_exempt;
             self.pool.released.notify_waiters();
         }
@@ -142,7 +162,15 @@ impl Engine<'_> {
     /// An empty reservation, if the client has a pool.
     #[must_use]
     pub fn reserve_memory(&self) -> Option<MemoryReservation> {
-        self.mailbox().memory.get().map(MemoryPool::reserve)
+        self.mailbox().memory.get().map(|pool| pool.reserve(self.0.memory_share.clone()))
+    }
+
+    /// A handle of the same session whose reservations count towards `share`.
+    #[must_use]
+    pub fn with_memory_share(&self, share: Option<MemoryShare>) -> Session {
+        let mut session = self.0.clone();
+        session.memory_share = share;
+        session
     }
 
     /// The limit of `MemoryPool::new` on one command, but at least the pages of the largest value.
@@ -163,7 +191,7 @@ mod tests {
     #[test]
     fn only_one_command_exceeds_the_pool() {
         let pool = MemoryPool::new(4 * UNIT_BYTES, usize::MAX);
-        let [first, second, third] = [(); 3].map(|()| pool.reserve());
+        let [first, second, third] = [(); 3].map(|()| pool.reserve(None));
         assert!(first.try_grow(3 * UNIT_BYTES) && second.try_grow(UNIT_BYTES));
         assert!(first.try_grow(100 * UNIT_BYTES), "it becomes exempt, and returns its share");
         assert!(second.try_grow(4 * UNIT_BYTES) && !second.try_grow(5 * UNIT_BYTES));
@@ -173,5 +201,16 @@ mod tests {
         drop((second, third));
         let usage = pool.usage();
         assert_eq!((usage.reserved_bytes, usage.has_exempt_command), (0, false));
+    }
+
+    #[test]
+    fn a_namespace_leaves_a_ninth_to_the_others() {
+        let (pool, share) = (MemoryPool::new(9 * UNIT_BYTES, usize::MAX), MemoryShare::default());
+        let [first, exempt, third] = [(); 3].map(|()| pool.reserve(Some(share.clone())));
+        assert!(first.try_grow(8 * UNIT_BYTES) && exempt.try_grow(UNIT_BYTES));
+        assert!(!third.try_grow(UNIT_BYTES));
+        assert!(pool.reserve(Some(MemoryShare::default())).try_grow(UNIT_BYTES));
+        drop(first);
+        assert!(third.try_grow(8 * UNIT_BYTES));
     }
 }

@@ -28,7 +28,7 @@ mod transaction;
 pub use self::batches::BatchOutcome;
 pub use self::commands::PageOrDamage;
 pub use self::error::{EngineError, ExceededLimit, Result};
-pub use self::memory::{MemoryPool, MemoryReservation};
+pub use self::memory::{MemoryPool, MemoryReservation, MemoryShare};
 pub use self::pipeline::{CommandPipeline, Completion};
 pub use self::removals::{REMOVAL_TIMEOUT, Recipient, RecipientGuard};
 #[cfg(feature = "hooks")]

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Command, Condition, Decision, Outcome, Refusal, Reply,
     SetRevision, TransactionId,
@@ -101,9 +102,10 @@ impl Engine<'_> {
             let is_removal =
                 self.recipients().iter().any(Recipient::is_waiting) && takes_data(&transaction);
             let limits = forced_limits().unwrap_or(SegmentLimits::USUAL);
+            let keyspace = transaction.keys().next().map(|key| Keyspace::of(key));
             let segments = segments::split(transaction, self.spread().await?, limits);
             if segments.len() > 1 {
-                self.mailbox().count_two_phase_commits(1);
+                self.mailbox().count_two_phase_commits(keyspace);
             }
             let mut attempts = 0;
             let outcome = loop {

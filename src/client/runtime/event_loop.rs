@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_protocol::Machine;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{
     Batch, ClusterAnswer, ClusterRequest, Command, LeaseAction, Request, SizeLimits,
 };
@@ -132,7 +133,7 @@ pub(crate) struct EventLoop<T: Transport> {
     /// A reusable buffer for `SessionEffectExecutor::follow_ups`.
     follow_ups: Vec<SessionInput>,
     /// Those that have started since the mailbox was last told.
-    two_phase_commits: u64,
+    two_phase_commits: Vec<Keyspace>,
 }
 
 /// Fails all pending operations, because the client is closed.
@@ -180,7 +181,7 @@ impl<T: Transport> EventLoop<T> {
             tasks: JoinSet::new(),
             sessions_due: None,
             follow_ups: Vec::new(),
-            two_phase_commits: 0,
+            two_phase_commits: Vec::new(),
         }
     }
 
@@ -199,8 +200,8 @@ impl<T: Transport> EventLoop<T> {
         let mut timer = pin!(sleep(Duration::ZERO));
         let mut timer_due = None;
         loop {
-            if self.two_phase_commits > 0 {
-                mailbox.count_two_phase_commits(std::mem::take(&mut self.two_phase_commits));
+            if !self.two_phase_commits.is_empty() {
+                mailbox.count_two_phase_commits(self.two_phase_commits.drain(..));
             }
             mailbox.take(&mut posted);
             events.take(&mut reported);
@@ -450,10 +451,11 @@ impl<T: Transport> EventLoop<T> {
             return drop(reply.send(TransactionOutcome::NotDone(why)));
         }
         let key_sets = batch.keys().count().min(partitioner.count.into());
+        let keyspace = batch.keys().next().map(|key| Keyspace::of(key));
         let nonce = transactions.next_nonce();
         let settings = TransactionSettings { nonce, partitioner, sizes, deadline };
         let coordinator = configure(Coordinator::new(batch, settings, |set| machine.base(set)));
-        self.two_phase_commits += u64::from(coordinator.needs_two_phase_commit());
+        self.two_phase_commits.extend(keyspace.filter(|_| coordinator.needs_two_phase_commit()));
         self.with_transactions(now, slot, |it| it.add(coordinator, key_sets, deadline, reply));
     }
 

@@ -1,9 +1,11 @@
 //! The queue of commands from the API's handles, on any thread, to the event loop.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{
     self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request, ScriptCall,
     WorkerAddress,
@@ -169,7 +171,7 @@ pub(crate) struct EventLoopMailbox {
     pub(crate) memory: OnceLock<Arc<MemoryPool>>,
     pub(crate) reservation_clock: ReservationClock,
     /// See `Client::take_two_phase_commits`.
-    pub(crate) two_phase_commits: AtomicU64,
+    pub(crate) two_phase_commits: Mutex<BTreeMap<Keyspace, u64>>,
     /// From the options, until a metaserver reports them.
     key_bytes_max: AtomicU32,
     value_bytes_max: AtomicU32,
@@ -193,7 +195,7 @@ impl Default for EventLoopMailbox {
             value_bytes_max: AtomicU32::new(0),
             paged_bytes_max: AtomicU32::new(0),
             reservation_clock: ReservationClock::default(),
-            two_phase_commits: AtomicU64::new(0),
+            two_phase_commits: Mutex::default(),
         }
     }
 }
@@ -212,8 +214,9 @@ impl Drop for MailboxCloseGuard {
 }
 
 impl EventLoopMailbox {
-    pub(crate) fn count_two_phase_commits(&self, count: u64) {
-        self.two_phase_commits.fetch_add(count, Ordering::Relaxed);
+    pub(crate) fn count_two_phase_commits(&self, keyspaces: impl IntoIterator<Item = Keyspace>) {
+        let mut counts = self.two_phase_commits.lock().unwrap_or_else(PoisonError::into_inner);
+        keyspaces.into_iter().for_each(|keyspace| *counts.entry(keyspace).or_default() += 1);
     }
 
     pub(crate) fn post(&self, command: EventLoopMessage) {

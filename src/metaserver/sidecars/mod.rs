@@ -208,7 +208,8 @@ impl SidecarTable {
                 let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) else { return BUSY };
                 let Some(registration) = sidecar.registration else { return BUSY };
                 activity.retain(|(prefix, _)| is_logged_in(*prefix));
-                let sizes = activity.iter().map(|(prefix, _)| (*prefix, 0)).collect();
+                let sizes =
+                    activity.iter().map(|(prefix, _)| (*prefix, Default::default())).collect();
                 sidecar.namespaces = activity;
                 SidecarAnswer::Namespaces { registration, sizes }
             }

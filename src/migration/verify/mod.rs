@@ -93,7 +93,7 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
             .map_err(BackupError::unavailable)?;
         let mut shards = source.clients()?;
         let mut verifier = Verifier {
-            databases: shards[0].count_databases()?,
+            databases: shards[0].count_databases(context.keyspace, context.databases)?,
             context,
             session,
             scope: source.scope(context.keyspace),
@@ -157,7 +157,8 @@ impl Verifier<'_> {
     fn scan_source(&mut self, shard: usize) -> Result<(), VerifyError> {
         for number in InfoReport::read(&mut self.shards[shard].connection, "keyspace")?.databases()
         {
-            let Some(database) = self.scope.keyspace.numbered(number) else {
+            let database = self.scope.keyspace.numbered(number);
+            let Some(database) = database.filter(|it| it.index() < self.context.databases) else {
                 if self.scope.database.is_none() {
                     self.add_difference(format!(
                         "database {number} has keys, and Tandem has no such database"
@@ -165,8 +166,8 @@ impl Verifier<'_> {
                 }
                 continue;
             };
-            let mut cursor =
-                Some(b"0".to_vec()).filter(|_| self.scope.databases().contains(&database));
+            let mut cursor = Some(b"0".to_vec())
+                .filter(|_| self.scope.database.is_none_or(|own| own == database));
             while let Some(from) = cursor {
                 let client = &mut self.shards[shard];
                 client.select(&database.key_prefix(&Bytes::new()))?;

@@ -92,7 +92,7 @@ pub use meta::{
 pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
 pub use namespaces::{
     NamespaceActivity, NamespaceAnswer, NamespacePassword, NamespaceRequest, NamespaceSize,
-    NamespaceStatus,
+    NamespaceStatus, RemovedKeys,
 };
 pub use obstacles::{BlockedKeySets, Obstacle};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};

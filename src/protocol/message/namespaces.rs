@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::keyspace::NamespacePrefix;
-use crate::settings::{Namespace, NamespaceOptions, Namespaces, PasswordHash};
+use crate::settings::{ConfigParameters, Namespace, NamespaceOptions, Namespaces, PasswordHash};
 use crate::types::KeySet;
 
 /// The password of a namespace, as an application sends it.
@@ -21,6 +21,8 @@ pub enum NamespaceRequest {
     LogIn { password: NamespacePassword, version: u64 },
     /// The namespaces that this connection may use, if the settings are newer than this version.
     List { known_version: u64 },
+    /// `CONFIG SET` in a namespace that this connection may use. Only the metaserver accepts it.
+    Configure { prefix: NamespacePrefix, parameters: ConfigParameters },
 }
 
 /// Each has the version of the responding process's settings.
@@ -29,6 +31,7 @@ pub enum NamespaceAnswer {
     Login { version: u64, hash: PasswordHash, found: Option<(NamespacePrefix, Namespace)> },
     List { version: u64, namespaces: Namespaces },
     Unchanged { version: u64 },
+    Configured { version: u64, parameters: ConfigParameters },
 }
 
 /// The bytes of a namespace's keys and values, not counting replication.
@@ -37,6 +40,14 @@ pub struct NamespaceSize {
     pub bytes: u64,
     /// The part that is in cache databases.
     pub cache_bytes: u64,
+    pub removed: RemovedKeys,
+}
+
+/// The keys that the running servers have deleted by themselves.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct RemovedKeys {
+    pub expired: u64,
+    pub evicted: u64,
 }
 
 /// What the applications of a namespace do, at one sidecar or at all.
@@ -90,7 +101,8 @@ impl NamespaceAnswer {
     pub fn version(&self) -> u64 {
         let (NamespaceAnswer::Login { version, .. }
         | NamespaceAnswer::List { version, .. }
-        | NamespaceAnswer::Unchanged { version }) = self;
+        | NamespaceAnswer::Unchanged { version }
+        | NamespaceAnswer::Configured { version, .. }) = self;
         *version
     }
 }
@@ -98,18 +110,29 @@ impl NamespaceAnswer {
 impl NamespaceSize {
     #[must_use]
     pub fn plus(self, other: NamespaceSize) -> NamespaceSize {
-        NamespaceSize {
-            bytes: self.bytes.saturating_add(other.bytes),
-            cache_bytes: self.cache_bytes.saturating_add(other.cache_bytes),
-        }
+        self.combine(other, u64::saturating_add)
     }
 
     #[must_use]
     pub fn minus(self, other: NamespaceSize) -> NamespaceSize {
+        self.combine(other, u64::saturating_sub)
+    }
+
+    fn combine(self, other: NamespaceSize, operator: fn(u64, u64) -> u64) -> NamespaceSize {
         NamespaceSize {
-            bytes: self.bytes.saturating_sub(other.bytes),
-            cache_bytes: self.cache_bytes.saturating_sub(other.cache_bytes),
+            bytes: operator(self.bytes, other.bytes),
+            cache_bytes: operator(self.cache_bytes, other.cache_bytes),
+            removed: RemovedKeys {
+                expired: operator(self.removed.expired, other.removed.expired),
+                evicted: operator(self.removed.evicted, other.removed.evicted),
+            },
         }
+    }
+
+    /// The bytes that the cache databases must evict.
+    #[must_use]
+    pub fn excess(self, options: &NamespaceOptions) -> u64 {
+        options.bytes_max.map_or(0, |max| self.bytes.saturating_sub(max).min(self.cache_bytes))
     }
 
     /// Whether eviction cannot keep a namespace with these options below its size.

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CertificateValidity, Grant, NamespaceActivity, bounded};
+use super::{CertificateValidity, Grant, NamespaceActivity, NamespaceSize, bounded};
 use crate::database::Database;
 use crate::keyspace::NamespacePrefix;
 use crate::settings::Namespaces;
@@ -99,8 +99,8 @@ pub enum SidecarAnswer {
     Namespaces {
         /// As in `Reported`.
         registration: u64,
-        /// The bytes of each reported namespace.
-        sizes: Vec<(NamespacePrefix, u64)>,
+        /// Of each reported namespace.
+        sizes: Vec<(NamespacePrefix, NamespaceSize)>,
     },
 }
 

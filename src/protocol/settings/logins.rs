@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Namespace, Namespaces, PasswordHash, VersionedSettings};
 use crate::keyspace::NamespacePrefix;
 use crate::message::{NamespaceAnswer, Refusal};
+use crate::system::VisibleRows;
 
 /// The most hashes that a connection can add without a match.
 const UNVERIFIED_MAX: usize = Namespaces::COUNT_MAX * Namespace::PASSWORDS_MAX;
@@ -28,6 +29,8 @@ pub struct ConnectionLogins {
     passwords: BTreeSet<PasswordHash>,
     /// The newest version of the settings in which the client has found one of its passwords.
     version: u64,
+    /// The client has asked for the rows of a backup.
+    reads_rows: bool,
 }
 
 impl NamespaceDirectory {
@@ -107,13 +110,34 @@ impl ConnectionLogins {
     /// Whether the connection has lost a namespace that still exists.
     #[must_use]
     pub fn is_locked_out(&self, before: &NamespaceDirectory, now: &NamespaceDirectory) -> bool {
-        let earlier = self.passwords.iter().filter_map(|hash| before.by_password.get(hash));
-        let mut remaining = earlier.filter_map(|prefix| now.namespaces.live.get(prefix));
+        let mut remaining = self.usable(before).filter_map(|it| now.namespaces.live.get(&it));
         remaining.any(|namespace| !self.has_password_of(namespace))
     }
 
+    pub fn on_rows_requested(&mut self) {
+        self.reads_rows = !self.is_admin;
+    }
+
+    /// Whether the connection's replies may have the rows of other namespaces.
+    #[must_use]
+    pub fn reads_rows(&self) -> bool {
+        self.reads_rows
+    }
+
+    #[must_use]
+    pub fn visible_rows(&self, directory: &NamespaceDirectory) -> VisibleRows {
+        self.usable(directory).map(NamespacePrefix::id).collect()
+    }
+
+    fn usable(&self, directory: &NamespaceDirectory) -> impl Iterator<Item = NamespacePrefix> {
+        let known = self.passwords.iter().filter_map(|hash| directory.by_password.get(hash));
+        known.copied().filter(|prefix| self.has_password_of(&directory.namespaces.live[prefix]))
+    }
+
     fn has_password_of(&self, namespace: &Namespace) -> bool {
-        self.is_admin || namespace.passwords.iter().any(|hash| self.passwords.contains(hash))
+        let is_presented = |hash| self.passwords.contains(hash);
+        self.is_admin
+            || !namespace.options.is_offline && namespace.passwords.iter().any(is_presented)
     }
 }
 

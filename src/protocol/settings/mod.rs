@@ -25,7 +25,8 @@ pub use elastic::{ElasticSettings, Scaling};
 pub use entries::SettingsDiff;
 pub use logins::{ConnectionLogins, NamespaceDirectory};
 pub use namespaces::{
-    Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces, PasswordHash,
+    ConfigParameters, Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces,
+    PasswordHash,
 };
 
 use super::message::{Access, KeyRules, OnPending, Revocations};

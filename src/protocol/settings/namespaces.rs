@@ -32,11 +32,20 @@ pub struct Namespace {
 pub struct NamespaceOptions {
     /// The limit on the bytes of keys and values, not counting replication.
     pub bytes_max: Option<u64>,
+    /// The number of databases, which never decreases.
+    pub databases: u8,
     /// The databases whose keys may be evicted.
     pub cache_databases: BTreeSet<u8>,
     /// Whether `FLUSHDB` and `FLUSHALL` are allowed.
     pub may_flush: bool,
+    /// The values that `CONFIG SET` has assigned.
+    pub parameters: ConfigParameters,
+    /// Only administrators may use it, because its keys are being copied.
+    pub is_offline: bool,
 }
+
+/// By name, in the form that `CONFIG GET` returns.
+pub type ConfigParameters = BTreeMap<String, String>;
 
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Namespaces {
@@ -61,6 +70,21 @@ pub enum NamespaceChange {
     Delete {
         prefix: NamespacePrefix,
     },
+    /// Deletes the offline namespace `old`, and gives its name, options and passwords to `new`.
+    Replace {
+        old: NamespacePrefix,
+        new: NamespacePrefix,
+    },
+    /// Deletes a copy, unless it has lost this name by replacing its original.
+    DeleteCopy {
+        prefix: NamespacePrefix,
+        name: String,
+    },
+    /// Sets some parameters, on behalf of the namespace's application.
+    Configure {
+        prefix: NamespacePrefix,
+        parameters: ConfigParameters,
+    },
 }
 
 /// Why a `NamespaceChange` is refused.
@@ -78,15 +102,40 @@ pub enum NamespaceError {
     /// This server may run a version without namespaces.
     ServerUnreachable(crate::types::ServerId),
     OlderMetaserver(u16),
+    DatabaseCount,
+    ParametersTooLarge,
 }
 
 impl Default for NamespaceOptions {
     fn default() -> NamespaceOptions {
-        NamespaceOptions { bytes_max: None, cache_databases: BTreeSet::new(), may_flush: true }
+        NamespaceOptions {
+            bytes_max: None,
+            databases: Database::COUNT,
+            cache_databases: BTreeSet::new(),
+            may_flush: true,
+            parameters: ConfigParameters::new(),
+            is_offline: false,
+        }
     }
 }
 
 impl NamespaceOptions {
+    /// The limit on the names and values of `parameters`. All that a sidecar knows fit.
+    const PARAMETER_BYTES_MAX: usize = 2 << 10;
+
+    fn check(&self) -> Result<(), NamespaceError> {
+        let parameters = self.parameters.iter().map(|(name, value)| name.len() + value.len());
+        Err(if self.databases == 0 {
+            NamespaceError::DatabaseCount
+        } else if self.cache_databases.last().is_some_and(|last| *last >= self.databases) {
+            NamespaceError::NoSuchDatabase
+        } else if parameters.sum::<usize>() > NamespaceOptions::PARAMETER_BYTES_MAX {
+            NamespaceError::ParametersTooLarge
+        } else {
+            return Ok(());
+        })
+    }
+
     /// The prefixes of the stored keys of the cache databases.
     pub fn cache_prefixes(&self, prefix: NamespacePrefix) -> impl Iterator<Item = Key> {
         let database = move |number: &u8| Keyspace::Namespace(prefix).numbered(*number);
@@ -159,15 +208,48 @@ impl Namespaces {
                 if !is_next && *current != namespace {
                     return Err(NamespaceError::Conflict);
                 }
+                if namespace.options.databases < current.options.databases {
+                    return Err(NamespaceError::DatabaseCount);
+                }
                 (prefix, namespace)
             }
-            NamespaceChange::Delete { prefix } => {
+            NamespaceChange::DeleteCopy { prefix, name }
+                if self.live.get(&prefix).is_none_or(|copy| copy.name != name) =>
+            {
+                return Ok(());
+            }
+            NamespaceChange::Delete { prefix } | NamespaceChange::DeleteCopy { prefix, .. } => {
                 self.deleted.extend(self.live.remove(&prefix).map(|_| prefix));
                 return Ok(());
+            }
+            NamespaceChange::Replace { old, new } => return self.replace(old, new),
+            NamespaceChange::Configure { prefix, parameters } => {
+                let current = self.live.get(&prefix).ok_or(NamespaceError::Deleted)?;
+                let mut next = current.clone();
+                next.options.parameters.extend(parameters);
+                next.revision = next.revision.saturating_add((next != *current).into());
+                (prefix, next)
             }
         };
         self.check(prefix, &namespace)?;
         self.live.insert(prefix, namespace);
+        Ok(())
+    }
+
+    fn replace(
+        &mut self,
+        old: NamespacePrefix,
+        new: NamespacePrefix,
+    ) -> Result<(), NamespaceError> {
+        let revision = self.live.get(&new).ok_or(NamespaceError::Deleted)?.revision;
+        let Some(mut moved) = self.live.get(&old).cloned() else { return Ok(()) };
+        if !std::mem::take(&mut moved.options.is_offline) || old == new {
+            return Err(NamespaceError::Conflict);
+        }
+        moved.revision = moved.revision.max(revision).saturating_add(1);
+        self.live.remove(&old);
+        self.deleted.insert(old);
+        self.live.insert(new, moved);
         Ok(())
     }
 
@@ -181,10 +263,8 @@ impl Namespaces {
         } else if others().flat_map(|it| &it.passwords).any(|it| new.passwords.contains(it)) {
             // A password alone identifies its namespace.
             NamespaceError::PasswordTaken
-        } else if new.options.cache_databases.last().is_some_and(|it| *it >= Database::COUNT) {
-            NamespaceError::NoSuchDatabase
         } else {
-            return Ok(());
+            return new.options.check();
         })
     }
 
@@ -246,8 +326,12 @@ impl fmt::Display for NamespaceError {
             NamespaceError::PasswordTaken => f.write_str("another namespace has this password"),
             NamespaceError::PasswordCount => f.write_str("a namespace has one or two passwords"),
             NamespaceError::NoSuchDatabase => {
-                write!(f, "a namespace has the databases 0 to {}", Database::COUNT - 1)
+                f.write_str("the namespace lacks a cache database; raise --databases")
             }
+            NamespaceError::DatabaseCount => {
+                f.write_str("a namespace has at least one database, and cannot lose any")
+            }
+            NamespaceError::ParametersTooLarge => f.write_str("the parameters are too large"),
             NamespaceError::TooMany => {
                 write!(
                     f,

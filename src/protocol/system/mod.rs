@@ -14,6 +14,7 @@ mod index;
 mod notifications;
 mod pages;
 mod resident;
+mod visibility;
 
 pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
 pub use notifications::{
@@ -22,8 +23,9 @@ pub use notifications::{
 };
 pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
+pub use visibility::VisibleRows;
 
-use crate::database::{Database, is_functions_key};
+use crate::database::{Database, DatabaseNumber, is_functions_key};
 use crate::keyspace::NamespacePrefix;
 
 /// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57),
@@ -43,7 +45,9 @@ pub fn is_reserved(key: &[u8]) -> bool {
         && key.starts_with(RESERVED_PREFIX)
         && !is_functions_key(key)
         && match NamespacePrefix::split(key) {
-            Some((_, rest)) => rest.first().is_none_or(|database| *database >= Database::COUNT),
+            Some((_, rest)) => {
+                rest.first().and_then(|number| DatabaseNumber::new(*number)).is_none()
+            }
             None => !Database::is_numbered(key),
         }
 }

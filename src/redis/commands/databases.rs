@@ -121,7 +121,11 @@ pub fn database(arg: &[u8]) -> Result<DatabaseNumber, RespReply> {
     let index = i32::try_from(number(arg)?).map_err(|_| {
         RespReply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
     })?;
-    DatabaseNumber::new(index).ok_or_else(|| RespReply::error("ERR DB index is out of range"))
+    DatabaseNumber::new(index).ok_or_else(out_of_range)
+}
+
+fn out_of_range() -> RespReply {
+    RespReply::error("ERR DB index is out of range")
 }
 
 /// # Errors
@@ -229,7 +233,8 @@ impl CommandScope {
     /// Makes a parsed command refer to stored keys. Its names have passed `check_name`.
     ///
     /// # Errors
-    /// The source and the destination of `COPY` or `MOVE` are the same.
+    /// The command names a database that the user lacks, or the source and the destination of
+    /// `COPY` or `MOVE` are the same.
     pub fn bind(
         &self,
         spec: &CommandSpec,
@@ -242,12 +247,19 @@ impl CommandScope {
                 all.iter_mut().for_each(|it| self.bind_operation(it))
             }
             ParsedCommand::Eval(script) => script.scope = self.clone(),
+            ParsedCommand::Local(LocalCommand::Select(number), _) => {
+                self.check_database(*number)?
+            }
             _ => {}
         }
         let ParsedCommand::Atomic(procedure) = parsed else { return Ok(parsed) };
         let stored = spec.store_event.map(|event| (args[1].clone(), event));
         let has_empty_name = spec.keys_of(args).any(|name| name.is_empty());
         self.bind_procedure(procedure, stored, has_empty_name).map(ParsedCommand::Atomic)
+    }
+
+    fn check_database(&self, number: DatabaseNumber) -> Result<(), RespReply> {
+        if self.user.has_database(number) { Ok(()) } else { Err(out_of_range()) }
     }
 
     fn bind_operation(&self, KeyCommand { key, op, format }: &mut KeyCommand) {
@@ -267,6 +279,7 @@ impl CommandScope {
     ) -> Result<AtomicCommand, RespReply> {
         let database = self.database;
         let distinct = |from: &Bytes, to: &Bytes, target: DatabaseNumber| {
+            self.check_database(target)?;
             let target = database.select(target);
             check_name(target, to)?;
             if (from, database) == (to, target) {
@@ -277,6 +290,7 @@ impl CommandScope {
         Ok(match procedure {
             AtomicCommand::Function(procedure) => AtomicCommand::Function(FunctionProcedure {
                 key: self.user.functions_key(),
+                scope: self.clone(),
                 ..procedure
             }),
             AtomicCommand::Database(DatabaseProcedure::CopyTo { from, to, target, replace }) => {
@@ -389,7 +403,7 @@ mod tests {
         for spec in table::COMMANDS.iter() {
             let mut keys = Recorder::default();
             for arguments in arguments {
-                match bind(namespace().databases()[0], &format!("{} {arguments}", spec.name)) {
+                match bind(namespace().first_database(), &format!("{} {arguments}", spec.name)) {
                     ParsedCommand::Atomic(procedure) => drop(procedure.run(&mut keys)),
                     parsed => keys.0.extend(parsed.operations().map(|it| it.key.clone())),
                 }
@@ -402,7 +416,7 @@ mod tests {
 
     #[test]
     fn the_number_of_a_target_is_relative_to_the_keyspace() {
-        let databases = namespace().databases();
+        let databases = namespace().databases(Database::COUNT);
         let [from, to] = [1, 0].map(|number| databases[number].key(&"a".into()));
         let copy = AtomicCommand::Copy { from: from.clone(), to: to.clone(), replace: false };
         assert_eq!(bind(databases[1], "copy a a db 0"), ParsedCommand::Atomic(copy));
@@ -412,7 +426,7 @@ mod tests {
 
     #[test]
     fn the_shared_keyspace_cannot_name_the_key_of_a_namespace() {
-        let key = namespace().databases()[0].key(&"a".into());
+        let key = namespace().first_database().key(&"a".into());
         assert!(check_name(Database::DEFAULT, &key).is_err());
     }
 }

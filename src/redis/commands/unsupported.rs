@@ -41,8 +41,9 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     (
         "Redis replication, because it replicates and fails over by itself; to migrate, use \
          `tandem import --follow`",
-        "failover replicaof sentinel slaveof",
+        "failover replicaof slaveof",
     ),
+    ("Sentinel on this port; use the port of --resp-sentinel, which is usually 26379", "sentinel"),
     (
         "cluster mode, because a sidecar serves all keys; use a standalone client",
         "asking clusterscan restore-asking sflush trimslots",

@@ -1,13 +1,13 @@
 //! The state of one user on which the meaning of its commands depends. All threads share it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tandem_protocol::database::{Database, DatabaseNumber, functions_key};
 use tandem_protocol::keyspace::Keyspace;
-use tandem_protocol::message::Grant;
+use tandem_protocol::message::{Grant, NamespaceSize};
 use tandem_protocol::settings::NamespaceOptions;
 
 use super::scripts::UserScripts;
@@ -27,7 +27,7 @@ pub struct UserState {
     /// `None` in the shared keyspace.
     pub namespace: RwLock<Option<NamespaceOptions>>,
     /// The size of the namespace, as the metaserver last reported it.
-    pub namespace_bytes: AtomicU64,
+    pub namespace_size: Mutex<NamespaceSize>,
 }
 
 /// The permissions of a user. Servers enforce them; the sidecar only
@@ -55,14 +55,32 @@ impl UserState {
         })
     }
 
+    /// An executor knows nothing else about a script's user.
+    pub fn with_databases(databases: u8) -> Arc<UserState> {
+        let options = NamespaceOptions { databases, ..NamespaceOptions::default() };
+        Arc::new(UserState { namespace: RwLock::new(Some(options)), ..UserState::default() })
+    }
+
     pub fn keyspace(&self) -> Keyspace {
         self.configured_channel_database.keyspace()
     }
 
     /// Channels are stored with the prefix of this database, which places them in its key set.
     pub fn channel_database(&self) -> Database {
-        let number = DatabaseNumber::new(self.channel_database.load(Relaxed));
-        self.keyspace().database(number.unwrap_or_default())
+        let numbered = self.keyspace().numbered(self.channel_database.load(Relaxed));
+        numbered.unwrap_or(self.configured_channel_database)
+    }
+
+    pub fn database_count(&self) -> u8 {
+        self.namespace.read().as_ref().map_or(Database::COUNT, |options| options.databases)
+    }
+
+    pub fn databases(&self) -> Vec<Database> {
+        self.keyspace().databases(self.database_count())
+    }
+
+    pub fn has_database(&self, number: DatabaseNumber) -> bool {
+        number.get() < self.database_count()
     }
 
     pub fn permissions(&self) -> Option<Arc<Restriction>> {
@@ -85,7 +103,7 @@ impl UserState {
             };
             let has_channels = prefixes.iter().any(|it| Database::split(it).0 == configured);
             let is_whole = |database: &Database| prefixes.iter().any(|it| it == database.prefix());
-            self.keyspace().databases().into_iter().find(|it| !has_channels && is_whole(it))
+            self.databases().into_iter().find(|it| !has_channels && is_whole(it))
         });
         self.channel_database.store(whole.unwrap_or(configured).index(), Relaxed);
         // A client that only reads cannot load functions of its own.

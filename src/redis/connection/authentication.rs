@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_client::Session;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::NamespacePassword;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
@@ -65,7 +66,8 @@ impl RespConnection {
         record.login.take();
         // A `SELECT` stays in effect, but `--resp-database` does not apply in a namespace.
         let initial = server.cluster.options.database;
-        let is_selected = self.database != self.server.cluster.options.database;
+        let is_selected = self.database != self.server.cluster.options.database
+            && server.cluster.user().has_database(self.database.number());
         self.database = if is_selected { initial.select(self.database.number()) } else { initial };
         self.subscriptions = Subscriptions::default();
         self.watched.abandon();
@@ -84,6 +86,9 @@ impl RespConnection {
         self.queue = CommandQueue::new(ConnectionId(record.id), self.runner.clone());
         self.server.sessions.borrow_mut().push(std::mem::replace(&mut self.session, session));
         self.server.registry.move_to(&server.registry, &record);
+        if server.user.keyspace() != Keyspace::Shared {
+            server.stats.borrow_mut().counters.connections += 1;
+        }
         record.stats.replace(server.stats.clone());
         self.socket.move_to(&server);
         self.server = server;
@@ -111,7 +116,7 @@ fn configured_user(
 pub(super) fn take_session(server: &RespServer) -> Session {
     let cluster = &server.cluster;
     let spare = server.sessions.borrow_mut().pop();
-    spare.unwrap_or_else(|| cluster.client.session().with_timeout(cluster.options.timeout))
+    spare.unwrap_or_else(|| cluster.new_session())
 }
 
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {

@@ -87,7 +87,8 @@ impl MultiState {
             ));
         }
         if spec.has(CommandFlag::SelectsDatabase) {
-            self.selected = database(&args[1]).ok().or(self.selected);
+            let exists = |number: &DatabaseNumber| server.cluster.user().has_database(*number);
+            self.selected = database(&args[1]).ok().filter(exists).or(self.selected);
         }
         let database = self.selected.map_or(call.database, |number| call.database.select(number));
         // Redis would accept the key, so the other writes must not be applied without this one.

@@ -19,13 +19,9 @@ impl RespConnection {
         let shared = self.server.shared.clone();
         // The permit bounds the temporary files, so it lasts until the file is sent.
         let permit = shared.snapshot_permit.try_acquire();
-        let taken = match (self.server.user.identity.get().map(|it| it.snapshots.clone()), &permit)
-        {
+        let taken = match (shared.snapshot_source(&self.server.user), &permit) {
             (Some(source), Ok(_)) => self.keeping_alive(offload(move || source())).await,
             (Some(_), Err(_)) => Err("another client is getting one".to_owned()),
-            (None, _) if self.server.cluster.user().namespace.read().is_some() => {
-                Err("use `tandem export --namespace NAME --rdb FILE`".to_owned())
-            }
             (None, _) => Err("this sidecar has no source for it".to_owned()),
         };
         match taken {

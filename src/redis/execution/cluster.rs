@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tandem_client::engine::MemoryShare;
 use tandem_client::{Client, Session};
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::types::KeySet;
 use tokio::sync::Semaphore;
@@ -54,6 +56,8 @@ pub struct SharedExecution {
     /// Each evaluation holds a permit and a thread.
     pub(super) evaluation_permits: Arc<Semaphore>,
     wait_queues: Arc<SharedWaitQueues>,
+    /// Only a namespace has one.
+    memory_share: Option<MemoryShare>,
     pub user: Arc<UserState>,
 }
 
@@ -68,8 +72,14 @@ impl SharedExecution {
             waiting_scripts: WaitingScripts::default(),
             evaluation_permits: Arc::new(Semaphore::new(EVALUATIONS_MAX)),
             wait_queues: Arc::default(),
+            memory_share: (user.keyspace() != Keyspace::Shared).then(MemoryShare::default),
             user,
         })
+    }
+
+    fn new_session(&self, client: &Client, options: &SidecarOptions) -> Session {
+        let session = client.session().with_timeout(options.timeout);
+        session.engine().with_memory_share(self.memory_share.clone())
     }
 }
 
@@ -86,8 +96,8 @@ pub struct ClusterAccess {
     /// The cluster's mapping of keys to key sets, which never changes.
     partitioner: Cell<Option<Partitioner>>,
     is_fetching_partitioner: Cell<bool>,
-    /// By database.
-    scopes: [CommandScope; Database::COUNT as usize],
+    /// Those of the first databases, so that a command need not clone the user.
+    scopes: Vec<CommandScope>,
 }
 
 impl ClusterAccess {
@@ -96,7 +106,7 @@ impl ClusterAccess {
         options: SidecarOptions,
         client: Client,
     ) -> Rc<ClusterAccess> {
-        let session = client.session().with_timeout(options.timeout);
+        let session = shared.new_session(&client, &options);
         let scope = |database| CommandScope { database, user: shared.user.clone() };
         Rc::new(ClusterAccess {
             blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
@@ -105,7 +115,13 @@ impl ClusterAccess {
                 options.timeout,
                 options.reply_bytes_max,
             ),
-            scopes: shared.user.keyspace().databases().map(scope),
+            scopes: shared
+                .user
+                .keyspace()
+                .databases(Database::COUNT)
+                .into_iter()
+                .map(scope)
+                .collect(),
             shared,
             options,
             client,
@@ -124,6 +140,10 @@ impl ClusterAccess {
             tokio::task::coop::consume_budget().await;
         }
         commands
+    }
+
+    pub fn new_session(&self) -> Session {
+        self.shared.new_session(&self.client, &self.options)
     }
 
     pub fn user(&self) -> &UserState {
@@ -174,8 +194,11 @@ impl ClusterAccess {
         call: &CommandCall,
         parsed: Result<ParsedCommand, RespReply>,
     ) -> ParsedCommand {
-        let scope = &self.scopes[usize::from(call.database.index())];
-        scope.bind_call(call, parsed, self.key_bytes_max())
+        let bind = |scope: &CommandScope| scope.bind_call(call, parsed, self.key_bytes_max());
+        match self.scopes.get(usize::from(call.database.index())) {
+            Some(scope) => bind(scope),
+            None => bind(&CommandScope { database: call.database, user: self.shared.user.clone() }),
+        }
     }
 
     pub fn key_bytes_max(&self) -> usize {

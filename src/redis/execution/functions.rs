@@ -1,5 +1,7 @@
 //! Keeps the sidecar's copy of a user's functions current (rule 72).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tandem_os::clock;
 
@@ -7,6 +9,7 @@ use super::cluster::ClusterAccess;
 use super::shared::thread_pool;
 use crate::commands::errors::error_reply;
 use crate::commands::scripts::library::Library;
+use crate::commands::scripts::share::ScriptShare;
 use crate::resp::reply::RespReply;
 use crate::script::load_library;
 
@@ -32,7 +35,8 @@ pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), Re
     let value = session.transact(async |transaction| transaction.get(key).await).await;
     match value.map(Option::unwrap_or_default) {
         Ok(value) if cache.has_value(&value) => {}
-        Ok(value) => cache.replace(value.clone(), load_all(value).await?),
+        Ok(value) => cache
+            .replace(value.clone(), load_all(value, cluster.user().scripts.share.clone()).await?),
         Err(_) if has_fallback => {}
         Err(error) => return Err(error_reply(&error)),
     }
@@ -40,11 +44,14 @@ pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), Re
     Ok(())
 }
 
-async fn load_all(value: Bytes) -> Result<Vec<Result<Library, RespReply>>, RespReply> {
+async fn load_all(
+    value: Bytes,
+    share: Arc<ScriptShare>,
+) -> Result<Vec<Result<Library, RespReply>>, RespReply> {
     let (outbox, inbox) = thread_pool::channel();
     thread_pool::spawn(move || {
         let codes = tandem_rdb::functions::decode(&value).unwrap_or_default();
-        outbox.send(codes.iter().map(load_library).collect());
+        outbox.send(codes.iter().map(|code| load_library(code, &share)).collect());
     })
     .map_err(|error| {
         RespReply::no_effect(format!("not applied: cannot start a thread: {error}"))

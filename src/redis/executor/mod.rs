@@ -30,6 +30,7 @@ use crate::commands::scripts::compile::{CompiledScript, compile, compile_library
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::time::with_frozen_time;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
+use crate::commands::user::UserState;
 use crate::commands::{CommandCall, CommandFlag, find};
 use crate::resp::reply::value_bytes;
 
@@ -68,7 +69,8 @@ impl ScriptExecutor {
                 bytes_max: program.script_bytes_max,
             }),
         };
-        let parse = |command| self.parse(command, limits.key_bytes_max);
+        let user = UserState::with_databases(program.databases);
+        let parse = |command| self.parse(command, &user, limits.key_bytes_max);
         let commands: Result<Vec<_>, _> = program.commands.into_iter().map(parse).collect();
         let keys = PrimaryKeys::new(link, program.transaction_bytes_max);
         let mut evaluation = Evaluation::new(Box::new(keys), limits);
@@ -101,6 +103,7 @@ impl ScriptExecutor {
     fn parse(
         &mut self,
         command: ProgramCommand,
+        user: &Arc<UserState>,
         key_bytes_max: usize,
     ) -> Result<(ParsedCommand, Database), DeclineReason> {
         match command {
@@ -119,7 +122,7 @@ impl ScriptExecutor {
                     keys,
                     arguments,
                     is_read_only,
-                    scope: CommandScope { database, ..CommandScope::default() },
+                    scope: CommandScope { database, user: user.clone() },
                     kill_flag: Default::default(),
                 };
                 Ok((ParsedCommand::Eval(script), database))
@@ -131,7 +134,7 @@ impl ScriptExecutor {
                 });
                 let spec = spec.ok_or(DeclineReason::Unsupported)?;
                 let call = CommandCall { spec, args: args.into(), database };
-                let scope = CommandScope { database, ..CommandScope::default() };
+                let scope = CommandScope { database, user: user.clone() };
                 match scope.bind_call(&call, spec.parse(&call.args), key_bytes_max) {
                     ParsedCommand::Eval(_) | ParsedCommand::Local(..) => {
                         Err(DeclineReason::Unsupported)
@@ -157,7 +160,7 @@ impl ScriptExecutor {
         }
         let source = source.ok_or(DeclineReason::UnknownScript)?;
         let compiled =
-            if is_library { compile_library(source, true) } else { compile(source, true) };
+            if is_library { compile_library(source, None) } else { compile(source, None) };
         let script = compiled.ok().filter(|script| script.digest == digest);
         let script = Arc::new(script.ok_or(DeclineReason::Unsupported)?);
         self.scripts.insert(digest, script.clone(), CachedScriptOrigin::Eval);

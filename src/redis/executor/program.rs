@@ -20,6 +20,9 @@ pub struct Program {
     pub transaction_bytes_max: usize,
     pub script_time_max: Duration,
     pub script_bytes_max: usize,
+    /// The number of databases. It follows the other fields, and an older sidecar omits it.
+    #[serde(skip)]
+    pub databases: u8,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -41,10 +44,13 @@ pub enum ProgramCommand {
 
 impl Program {
     pub fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self).expect("encoding into memory cannot fail").into()
+        postcard::to_allocvec(&(self, self.databases))
+            .expect("encoding into memory cannot fail")
+            .into()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Program> {
-        postcard::from_bytes(bytes).ok()
+        let (program, rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Program { databases: rest.first().copied().unwrap_or(Database::COUNT), ..program })
     }
 }

@@ -161,7 +161,7 @@ impl StreamApplier {
                 |planner: &mut BatchPlanner<'_>| planner.add_operation(key.clone(), KeyOp::Delete);
             self.writer.write(&FollowPhase::Loading, delete).await?;
         }
-        self.delete(self.writer.options.scope.databases(), &|_| true).await
+        self.delete(self.writer.databases(), &|_| true).await
     }
 
     /// Writes the next parts of a snapshot, after `discard_positions` and `delete_all`. `skipped`
@@ -225,7 +225,7 @@ impl StreamApplier {
         if let [flush] = &first.commands[..]
             && flush.is_flush()
         {
-            let mut databases = self.writer.options.scope.databases();
+            let mut databases = self.writer.databases();
             databases.retain(|it| flush.is("flushall") || u64::from(it.index()) == flush.database);
             // The position advances afterwards, so a restart repeats an incomplete flush.
             self.delete(databases, has_name).await?;
@@ -341,7 +341,7 @@ impl StreamApplier {
 
     /// Adds the keys without a TTL to the index of a checkpoint of version 1.
     async fn complete_index(&mut self) -> Result<(), FollowEnd> {
-        let databases = self.writer.options.scope.databases();
+        let databases = self.writer.databases();
         self.for_each_key(&databases, &|_| true, |planner, key| planner.mark_existing(key)).await?;
         let complete = |planner: &mut BatchPlanner<'_>| planner.batch.completes_index = true;
         self.writer.write(&self.writer.checkpoint.phase.clone(), complete).await

@@ -98,7 +98,13 @@ impl BatchPlanner<'_> {
         if self.scope.database.is_some_and(is_foreign) {
             return Ok(());
         }
-        let database = database.ok_or("Tandem has only the databases 0 to 15")?;
+        let count = self.cluster.user().database_count();
+        let database = database.filter(|it| it.index() < count).ok_or_else(|| {
+            format!(
+                "Tandem has only the databases 0 to {} (see --databases of a namespace)",
+                count - 1
+            )
+        })?;
         let spec = find(&command.args[0])
             .filter(|spec| is_function || !spec.has(CommandFlag::UsesScriptCache));
         let spec = spec.ok_or_else(|| match unsupported(&command.args[0]) {

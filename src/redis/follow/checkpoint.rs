@@ -115,11 +115,6 @@ impl FollowScope {
         self.keyspace.qualify(&Bytes::from_static(IMPORT_JOURNAL_KEY))
     }
 
-    #[must_use]
-    pub fn databases(&self) -> Vec<Database> {
-        self.database.map_or_else(|| self.keyspace.databases().to_vec(), |database| vec![database])
-    }
-
     /// Whether a stored key is copied from the source.
     #[must_use]
     pub fn has_key(&self, key: &[u8]) -> bool {

@@ -9,8 +9,11 @@ use futures_util::future::LocalBoxFuture;
 use tandem_client::{Client, Commit, Only, Session};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::INTENT_TIMEOUT_MIN;
-use tandem_protocol::message::{Command, Condition, Reply, Step, StepResult};
+use tandem_protocol::message::{
+    Command, Condition, NamespaceAnswer, NamespaceRequest, Reply, Step, StepResult,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::FollowEnd;
@@ -97,6 +100,12 @@ pub struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
+    /// The databases that the import copies.
+    pub fn databases(&self) -> Vec<Database> {
+        let all = || self.runner.cluster.user().databases();
+        self.options.scope.database.map_or_else(all, |database| vec![database])
+    }
+
     /// Replaces the checkpoint `found`, which fences its importer.
     pub async fn take_over(
         client: Client,
@@ -105,6 +114,16 @@ impl CheckpointWriter {
     ) -> Result<CheckpointWriter, FollowEnd> {
         let execution = execution_options(options.timeout).in_keyspace(options.scope.keyspace);
         let shared = SharedExecution::new(UserState::new(execution.channel_database));
+        if let Keyspace::Namespace(prefix) = options.scope.keyspace {
+            let request = NamespaceRequest::List { known_version: 0 };
+            let listed = client.ask_about_namespaces(request, options.timeout).await;
+            if let NamespaceAnswer::List { mut namespaces, .. } =
+                listed.map_err(FollowEnd::Failed)?
+            {
+                *shared.user.namespace.write() =
+                    namespaces.live.remove(&prefix).map(|it| it.options);
+            }
+        }
         let cluster = ClusterAccess::new(shared, execution, client);
         let no_info = Rc::new(|_| Box::pin(async { RespReply::Null }) as _);
         let runner = CommandRunner::new(cluster.clone(), cluster.session.clone(), no_info);

@@ -3,24 +3,25 @@
 //! A parameter that only tunes Redis's internals is remembered and has no effect. A parameter that
 //! changes behaviour can only be set to the value that describes Tandem.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tandem_protocol::collections::glob;
+use tandem_protocol::settings::ConfigParameters;
 
 use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::pubsub::NotificationClasses;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
-use crate::state::shared::TuningParameters;
+use crate::state::parameters::{
+    KEEPALIVE, NOTIFICATIONS, SLOWLOG_LENGTH, SLOWLOG_LENGTH_MAX, SLOWLOG_THRESHOLD, TRACKED_KEYS,
+};
 use crate::state::stats::SidecarCounters;
 use crate::state::{RespServer, cluster_usage};
 
 const FIXED: &[(&str, &str)] = &[
     ("appendonly", "yes"),
     ("cluster-enabled", "no"),
-    ("databases", "16"),
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     ("save", ""),
@@ -52,33 +53,15 @@ const TUNING: &[(&str, &str)] = &[
     ("zset-max-listpack-value", "64"),
 ];
 
-const KEEPALIVE: &str = "tcp-keepalive";
-const NOTIFICATIONS: &str = "notify-keyspace-events";
-const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
-const SLOWLOG_LENGTH: &str = "slowlog-max-len";
-const TRACKED_KEYS: &str = "tracking-table-max-keys";
-const SLOWLOG_LENGTH_MAX: i64 = 65_536;
-
 /// The limit of Linux.
 const KEEPALIVE_SECONDS_MAX: i64 = 32_767;
-
-/// A valid assignment of `CONFIG SET`.
-enum ConfigChange {
-    None,
-    Keepalive(u32),
-    Notifications(NotificationClasses),
-    Tuning(&'static str, String),
-    SlowlogThreshold(i64),
-    SlowlogLength(usize),
-    TrackedKeys(usize),
-}
 
 /// Runs `CONFIG` with the arguments after its name.
 pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> {
     match args {
         [arg, patterns @ ..] if is_keyword(arg, "get") && !patterns.is_empty() => {
             let patterns = Vec::from_iter(patterns.iter().map(|it| it.to_ascii_lowercase()));
-            let mut found = parameters(server, &server.user.tuning.lock());
+            let mut found = parameters(server);
             found.retain(|name, _| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
             if let Some(value) = found.get_mut("maxmemory") {
                 *value = cluster_usage::current(server).await.totals.bytes_max.to_string();
@@ -87,7 +70,7 @@ pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespR
             Ok(RespReply::Map(found.into_iter().map(pair).collect()))
         }
         [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => {
-            set(server, pairs)?;
+            set(server, pairs).await?;
             server.call_all(|it| it.pubsub.limit_tracked_keys()).await;
             Ok(RespReply::OK)
         }
@@ -102,9 +85,10 @@ pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespR
     }
 }
 
-fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String, String> {
+fn parameters(server: &RespServer) -> ConfigParameters {
+    let assigned = server.user.parameters.lock();
     let slowlog = &server.user.slowlog;
-    let mut all = BTreeMap::new();
+    let mut all = ConfigParameters::new();
     let mut add = |name: &str, value: &dyn ToString| {
         // Redis still knows the names from before version 7.
         if !name.starts_with("set-") {
@@ -113,8 +97,9 @@ fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String
         all.insert(name.to_owned(), value.to_string());
     };
     for (name, default) in FIXED.iter().chain(TUNING) {
-        add(name, &tuning.get(name).map_or(*default, String::as_str));
+        add(name, &assigned.values.get(*name).map_or(*default, String::as_str));
     }
+    add("databases", &server.cluster.user().database_count());
     add("maxclients", &server.cluster.options.clients_max);
     add("proto-max-bulk-len", &server.cluster.value_bytes_max());
     add(KEEPALIVE, &server.shared.keepalive_seconds.load(Relaxed));
@@ -126,42 +111,34 @@ fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String
 }
 
 /// Applies all assignments or none.
-fn set(server: &RespServer, pairs: &[Bytes]) -> Result<(), RespReply> {
+async fn set(server: &RespServer, pairs: &[Bytes]) -> Result<(), RespReply> {
     let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
-    let shared = &server.user;
-    // The lock also makes the other assignments atomic for `CONFIG` on other threads.
-    let mut tuning = shared.tuning.lock();
-    let current = parameters(server, &tuning);
-    let changes = pairs.iter().map(|[name, value]| validate(server, &current, name, value));
-    for change in changes.collect::<Result<Vec<_>, _>>()? {
-        match change {
-            ConfigChange::None => {}
-            ConfigChange::Keepalive(it) => server.shared.keepalive_seconds.store(it, Relaxed),
-            ConfigChange::Notifications(it) => *shared.pubsub.notification_classes.lock() = it,
-            ConfigChange::Tuning(name, value) => {
-                tuning.insert(name, value);
-            }
-            ConfigChange::SlowlogThreshold(it) => shared.slowlog.threshold.store(it, Relaxed),
-            ConfigChange::SlowlogLength(it) => shared.slowlog.set_length_max(it),
-            ConfigChange::TrackedKeys(it) => shared.pubsub.tracked_keys_max.store(it, Relaxed),
-        }
+    let current = parameters(server);
+    let mut changes = ConfigParameters::new();
+    for [name, value] in pairs {
+        changes.extend(validate(server, &current, name, value)?);
     }
-    Ok(())
+    if changes.is_empty() {
+        return Ok(());
+    }
+    let is_repetition = changes.iter().all(|(name, value)| current.get(name) == Some(value));
+    Box::pin(server.set_parameters(changes, is_repetition)).await
 }
 
+/// The name and the value as `CONFIG GET` returns them, unless the parameter cannot change.
 fn validate(
     server: &RespServer,
-    current: &BTreeMap<String, String>,
+    current: &ConfigParameters,
     name: &[u8],
     value: &[u8],
-) -> Result<ConfigChange, RespReply> {
+) -> Result<Option<(String, String)>, RespReply> {
     let name = quoted(name).to_lowercase();
     let refuse = |cause: &str| {
         let message = format!("ERR CONFIG SET failed (possibly related to argument '{name}')");
         RespReply::error(format!("{message} - {cause}"))
     };
     let number = |min: i64, max: i64| match integer(value) {
-        Some(number) if (min..=max).contains(&number) => Ok(number),
+        Some(number) if (min..=max).contains(&number) => Ok(number.to_string()),
         Some(_) => Err(refuse(&format!("argument must be between {min} and {max} inclusive"))),
         None => Err(refuse("argument couldn't be parsed into an integer")),
     };
@@ -172,27 +149,25 @@ fn validate(
         TUNING.iter().find(|it| it.0 == name.replace("ziplist", "listpack"))
     {
         let value = match integer(default.as_bytes()) {
-            Some(default) => number(if default < 0 { i64::MIN } else { 0 }, i64::MAX)?.to_string(),
+            Some(default) => number(if default < 0 { i64::MIN } else { 0 }, i64::MAX)?,
             None if is_keyword(value, "yes") || is_keyword(value, "no") => {
                 quoted(value).to_lowercase()
             }
             None => return Err(refuse("argument must be 'yes' or 'no'")),
         };
-        return Ok(ConfigChange::Tuning(name, value));
+        return Ok(Some(((*name).to_owned(), value)));
     }
     let is_namespace = server.cluster.user().namespace.read().is_some();
-    match name.as_str() {
+    let value = match name.as_str() {
         // All users share the listener.
         KEEPALIVE if !server.shared.options.has_users && !is_namespace => {
-            number(0, KEEPALIVE_SECONDS_MAX).map(|it| ConfigChange::Keepalive(it as u32))
+            number(0, KEEPALIVE_SECONDS_MAX)
         }
-        SLOWLOG_THRESHOLD => number(-1, i64::MAX).map(ConfigChange::SlowlogThreshold),
-        SLOWLOG_LENGTH => {
-            number(0, SLOWLOG_LENGTH_MAX).map(|it| ConfigChange::SlowlogLength(it as usize))
-        }
-        TRACKED_KEYS => number(0, i64::MAX).map(|it| ConfigChange::TrackedKeys(it as usize)),
+        SLOWLOG_THRESHOLD => number(-1, i64::MAX),
+        SLOWLOG_LENGTH => number(0, SLOWLOG_LENGTH_MAX as i64),
+        TRACKED_KEYS => number(0, i64::MAX),
         NOTIFICATIONS => NotificationClasses::parse(value)
-            .map(ConfigChange::Notifications)
+            .map(|classes| classes.to_string())
             .ok_or_else(|| refuse("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),
         "maxmemory" | "maxmemory-policy" if is_namespace && !is_keyword(value, current) => {
             Err(refuse("use `tandem namespace set` with --size and --cache-databases"))
@@ -200,7 +175,8 @@ fn validate(
         "maxmemory" | "maxmemory-policy" if !is_keyword(value, current) => {
             Err(refuse("the servers limit the space; to evict keys, add [[cache]] to cluster.toml"))
         }
-        _ if is_keyword(value, current) => Ok(ConfigChange::None),
+        _ if is_keyword(value, current) => return Ok(None),
         _ => Err(refuse(&format!("Tandem supports only the value '{current}'"))),
-    }
+    }?;
+    Ok(Some((name, value)))
 }

@@ -214,7 +214,7 @@ fn errorstats(info: &mut InfoWriter) {
 
 /// Servers do not count the keys with a TTL, but tools require the fields.
 fn keyspace(info: &mut InfoWriter) {
-    for (database, keys) in info.usage.keys.into_iter().enumerate().filter(|it| it.1 > 0) {
+    for (database, keys) in info.usage.keys.clone().into_iter().enumerate().filter(|it| it.1 > 0) {
         info.field(format_args!("db{database}"), format_args!("keys={keys},expires=0,avg_ttl=0"));
     }
 }

@@ -12,6 +12,7 @@ pub mod command_info;
 pub mod config;
 pub mod info;
 pub mod monitor;
+pub mod sentinel;
 
 /// The Redis version that the sidecar reports.
 pub const REDIS_VERSION: &str = "7.2.0";

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::select_ok;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::Command;
 
 use crate::state::RespServer;
@@ -43,7 +44,15 @@ impl Sum for SidecarClientCounts {
 impl SharedSidecar {
     /// The sums over all threads and users.
     pub async fn counters(&self) -> SidecarCounters {
-        self.call_everywhere(|server| server.counters().clone()).await.into_iter().sum()
+        let counters = |server: &RespServer| {
+            let mut counters = server.counters().clone();
+            // The default user has accepted the connections of namespaces.
+            if server.user.keyspace() != Keyspace::Shared {
+                counters.connections = 0;
+            }
+            counters
+        };
+        self.call_everywhere(counters).await.into_iter().sum()
     }
 
     /// The sums over all threads and users.

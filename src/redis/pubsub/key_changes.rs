@@ -115,7 +115,7 @@ async fn start_watches(
             let within = |database: Database| {
                 restriction.prefixes_within(database, &database.key_prefix(&Bytes::new()))
             };
-            keyspace.databases().into_iter().flat_map(within).collect()
+            cluster.user().databases().into_iter().flat_map(within).collect()
         });
     let watched = prefixes
         .iter()

@@ -106,7 +106,8 @@ impl Topic {
         }
         let keyspace = channels.keyspace();
         let after = |start| {
-            after_database(&literal, start).map(|(number, rest)| (keyspace.database(number), rest))
+            let (number, rest) = after_database(&literal, start)?;
+            Some((keyspace.numbered(number.get())?, rest))
         };
         let keys = match (after(KEYSPACE), after(KEYEVENT)) {
             (Some((database, name)), _) if is_pattern => Some((database.key_prefix(&name), false)),
@@ -132,7 +133,9 @@ fn after_database(channel: &Bytes, start: &str) -> Option<(DatabaseNumber, Bytes
 /// Whether a pattern's literal prefix is that of a notification's channel, and ends before the key.
 fn may_precede_database(literal: &[u8]) -> bool {
     [KEYSPACE, KEYEVENT].into_iter().any(|start| {
-        Database::ALL.iter().any(|it| format!("{start}{it}__:").as_bytes().starts_with(literal))
+        let matches = |number| format!("{start}{number}__:").as_bytes().starts_with(literal);
+        literal.iter().zip(start.bytes()).all(|(given, own)| *given == own)
+            && (0..DatabaseNumber::COUNT_MAX).any(matches)
     })
 }
 
@@ -175,7 +178,7 @@ mod tests {
             let keyspace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), set));
             for name in ["*", "news.*", "__keyspace@0__:a*", "__keyevent@1__:*"] {
                 let topic = Topic { kind: SubscriptionKind::Pattern, name: name.into() };
-                for source in topic.sources(Partitioner::from(8), keyspace.databases()[0]) {
+                for source in topic.sources(Partitioner::from(8), keyspace.first_database()) {
                     assert_eq!(Keyspace::of(&source.scope.prefix), keyspace, "{name}");
                     assert_eq!(source.sets, Vec::from_iter(sets.clone().map(KeySet)), "{name}");
                 }

@@ -5,6 +5,7 @@
 //! too, so `pcall` and coroutines cannot continue the script.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tandem_os::clock;
 
 use crate::commands::scripts::kill::KillFlag;
 use crate::commands::scripts::limits::ScriptLimits;
+use crate::commands::scripts::share::ScriptShare;
 use crate::commands::transactional::Abort;
 use crate::resp::reply::RespReply;
 
@@ -30,11 +32,15 @@ const MEDIUM_HEAPS_MAX: usize = 32;
 
 static MEDIUM_HEAPS: AtomicUsize = AtomicUsize::new(0);
 
+/// The slow scripts of a namespace take turns of this length.
+const TIME_SLICE: Duration = Duration::from_millis(10);
+
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ScriptLimit {
     Time,
     Memory,
     SharedMemory,
+    NamespaceMemory,
     ReplyBytes,
     ReplyDepth,
 }
@@ -55,6 +61,10 @@ impl ScriptLimit {
                  (twice --resp-script-memory)",
                 2 * mebibytes
             ),
+            ScriptLimit::NamespaceMemory => format!(
+                "and the other running scripts of its namespace need over {mebibytes} MiB of \
+                 memory (--resp-script-memory)"
+            ),
             ScriptLimit::ReplyBytes => {
                 format!("returned a reply of over {mebibytes} MiB (--resp-script-memory)")
             }
@@ -71,9 +81,15 @@ pub struct ScriptBudget {
     limits: Cell<ScriptLimits>,
     /// On the thread's processor clock, so that a busy or paused machine fails no script.
     deadline: Cell<Duration>,
-    /// Reading the processor clock is a system call. The deadline cannot pass before this reading
-    /// of the cheap clock, in nanoseconds.
+    /// Reading the processor clock is a system call. Neither the deadline nor the end of the time
+    /// slice can pass before this reading of the cheap clock, in nanoseconds.
     earliest_deadline: Cell<u64>,
+    /// Only the scripts of a namespace have a share, and time slices.
+    share: RefCell<Option<Arc<ScriptShare>>>,
+    /// On the thread's processor clock.
+    slice_end: Cell<Duration>,
+    /// This script is one of `ScriptShare::slow_scripts`.
+    is_slow: Cell<bool>,
     /// This interpreter's share of `LARGE_HEAPS`.
     large_heap: Cell<usize>,
     /// This interpreter is one of `MEDIUM_HEAPS`.
@@ -90,6 +106,9 @@ impl Default for ScriptBudget {
             limits: Cell::new(ScriptLimits::current()),
             deadline: Cell::new(Duration::MAX),
             earliest_deadline: Cell::new(u64::MAX),
+            share: RefCell::default(),
+            slice_end: Cell::new(Duration::MAX),
+            is_slow: Cell::default(),
             large_heap: Cell::default(),
             has_medium_heap: Cell::default(),
             heap_bytes: Cell::default(),
@@ -100,18 +119,53 @@ impl Default for ScriptBudget {
 }
 
 impl ScriptBudget {
-    pub fn start(&self, limits: ScriptLimits, kill_flag: KillFlag) {
+    pub fn start(
+        &self,
+        limits: ScriptLimits,
+        kill_flag: KillFlag,
+        share: Option<Arc<ScriptShare>>,
+    ) {
+        let used = clock::thread_time();
         self.limits.set(limits);
-        self.deadline.set(clock::thread_time() + limits.time_max);
-        self.earliest_deadline.set(clock::now().0 + limits.time_max.as_nanos() as u64);
+        self.deadline.set(used + limits.time_max);
+        self.slice_end.set(if share.is_some() { used + TIME_SLICE } else { Duration::MAX });
+        self.schedule_check(used);
         self.kill_flag.replace(kill_flag);
+        self.share.replace(share);
+    }
+
+    fn schedule_check(&self, used: Duration) {
+        let left = self.deadline.get().min(self.slice_end.get()).saturating_sub(used);
+        self.earliest_deadline.set(clock::now().0 + left.as_nanos() as u64);
+    }
+
+    /// Pauses for one slice of each other slow script of the namespace.
+    fn end_slice(&self) {
+        let Some(share) = &*self.share.borrow() else { return };
+        share.slow_scripts.fetch_add((!self.is_slow.replace(true)).into(), Relaxed);
+        let mut paused = 1;
+        while paused < share.slow_scripts.load(Relaxed) && !self.kill_flag.borrow().is_set() {
+            std::thread::sleep(TIME_SLICE);
+            paused += 1;
+        }
+        self.slice_end.set(clock::thread_time() + TIME_SLICE);
+    }
+
+    fn release(&self) {
+        let (heap, is_slow) = (self.large_heap.take(), self.is_slow.take());
+        let share = self.share.take();
+        if heap > 0 {
+            LARGE_HEAPS.fetch_sub(heap, Relaxed);
+        }
+        if let Some(share) = share.filter(|_| heap > 0 || is_slow) {
+            share.large_heaps.fetch_sub(heap, Relaxed);
+            share.slow_scripts.fetch_sub(is_slow.into(), Relaxed);
+        }
     }
 
     /// Ends the script, and returns why it was stopped, if it was.
     pub fn finish(&self) -> Option<Abort> {
-        if let share @ 1.. = self.large_heap.take() {
-            LARGE_HEAPS.fetch_sub(share, Relaxed);
-        }
+        self.release();
         self.stop.take()
     }
 
@@ -128,13 +182,15 @@ impl ScriptBudget {
             let error = "ERR Script killed by user with SCRIPT KILL; its writes were not applied";
             return Err(self.stop(Abort::Killed(RespReply::error(error))));
         }
-        let now = clock::now().0;
-        if now >= self.earliest_deadline.get() {
-            let left = self.deadline.get().saturating_sub(clock::thread_time());
-            if left.is_zero() {
+        if clock::now().0 >= self.earliest_deadline.get() {
+            let used = clock::thread_time();
+            if used >= self.deadline.get() {
                 return Err(self.exceed(ScriptLimit::Time));
             }
-            self.earliest_deadline.set(now + left.as_nanos() as u64);
+            if used >= self.slice_end.get() {
+                self.end_slice();
+            }
+            self.schedule_check(used);
         }
         Ok(())
     }
@@ -145,7 +201,7 @@ impl ScriptBudget {
             return Err(self.exceed(ScriptLimit::Memory));
         }
         self.check()?;
-        self.share(self.heap_bytes.get() + bytes)
+        self.count_heap(self.heap_bytes.get() + bytes)
     }
 
     /// Like `check_bytes` for the current size of the heap.
@@ -166,17 +222,23 @@ impl ScriptBudget {
     }
 
     /// Sets this interpreter's share of `LARGE_HEAPS`.
-    fn share(&self, bytes: usize) -> mlua::Result<()> {
-        let share = bytes - bytes % SMALL_HEAP_BYTES_MAX;
-        let old_share = self.large_heap.replace(share);
-        if share != old_share {
-            // The addition wraps around, so it also subtracts.
-            let others = LARGE_HEAPS.fetch_add(share.wrapping_sub(old_share), Relaxed) - old_share;
-            if share > old_share && others + share > self.bytes_max().saturating_mul(2) {
-                return Err(self.exceed(ScriptLimit::SharedMemory));
-            }
+    fn count_heap(&self, bytes: usize) -> mlua::Result<()> {
+        let heap = bytes - bytes % SMALL_HEAP_BYTES_MAX;
+        let before = self.large_heap.replace(heap);
+        if heap == before {
+            return Ok(());
         }
-        Ok(())
+        // The addition wraps around, so it also subtracts.
+        let others = |sum: &AtomicUsize| sum.fetch_add(heap.wrapping_sub(before), Relaxed) - before;
+        let in_sidecar = others(&LARGE_HEAPS);
+        let in_namespace = self.share.borrow().as_ref().map_or(0, |it| others(&it.large_heaps));
+        if heap > before && in_namespace > 0 && in_namespace + heap > self.bytes_max() {
+            Err(self.exceed(ScriptLimit::NamespaceMemory))
+        } else if heap > before && in_sidecar + heap > self.bytes_max().saturating_mul(2) {
+            Err(self.exceed(ScriptLimit::SharedMemory))
+        } else {
+            Ok(())
+        }
     }
 
     /// Stops the script, and returns the error that unwinds it. The first reason counts.
@@ -196,7 +258,7 @@ impl ScriptBudget {
 
 impl Drop for ScriptBudget {
     fn drop(&mut self) {
-        LARGE_HEAPS.fetch_sub(self.large_heap.get(), Relaxed);
+        self.release();
         MEDIUM_HEAPS.fetch_sub(self.has_medium_heap.get().into(), Relaxed);
     }
 }

@@ -97,7 +97,7 @@ impl ScriptState {
             local @ ParsedCommand::Local(
                 LocalCommand::Select(_) | LocalCommand::Info | LocalCommand::PubSub,
                 _,
-            ) => Ok(local),
+            ) => self.scope.bind(command, local, args),
             ParsedCommand::Local(..) | ParsedCommand::Eval(_) => Err(not_allowed()),
             parsed => {
                 let scope = &self.scope;

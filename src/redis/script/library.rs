@@ -12,6 +12,7 @@ use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::compile::compile_library;
 use crate::commands::scripts::library::{Function, Library, library_name};
 use crate::commands::scripts::limits::ScriptLimits;
+use crate::commands::scripts::share::ScriptShare;
 use crate::commands::transactional::{Abort, EvaluatedKeys, Evaluation, EvaluationLimits};
 use crate::resp::reply::RespReply;
 
@@ -45,8 +46,8 @@ impl EvaluatedKeys for NoKeys {
 }
 
 /// Needs the stack of an evaluation's thread.
-pub fn load_library(code: &Bytes) -> Result<Library, RespReply> {
-    let (name, program) = (library_name(code)?, Arc::new(compile_library(code, false)?));
+pub fn load_library(code: &Bytes, share: &ScriptShare) -> Result<Library, RespReply> {
+    let (name, program) = (library_name(code)?, Arc::new(compile_library(code, Some(share))?));
     let (keys, arguments, scope, kill_flag) = Default::default();
     let script = ScriptInvocation {
         program: program.clone(),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
+use tandem_protocol::keyspace::Keyspace;
 
 use super::budget::{SMALL_HEAP_BYTES_MAX, ScriptBudget, ScriptLimit};
 use super::execution::ScriptState;
@@ -66,7 +67,9 @@ pub fn run(
     };
     let budget = &sandbox.host.budget;
     let _running = script.scope.user.scripts.running.start(&script.kill_flag);
-    budget.start(limits, script.kill_flag.clone());
+    let user = &script.scope.user;
+    let share = (user.keyspace() != Keyspace::Shared).then(|| user.scripts.share.clone());
+    budget.start(limits, script.kill_flag.clone(), share);
     let (result, state) =
         sandbox.host.during(ScriptState::new(script, evaluation), || sandbox.run(script));
     if let Err(mlua::Error::MemoryError(_)) = result {

@@ -22,9 +22,9 @@ use crate::state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar};
 use crate::state::tracked_stream::TrackedStream;
 
 /// The delay after a failed `accept`.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection fails after this many unanswered keepalive probes, as in Redis.
 const KEEPALIVE_PROBES: u32 = 3;
@@ -93,7 +93,7 @@ async fn accept_one(
 }
 
 /// Makes the connection to a dead host fail after twice `idle_seconds` of silence.
-fn enable_keepalive(stream: &TcpStream, idle_seconds: u32) -> io::Result<()> {
+pub(super) fn enable_keepalive(stream: &TcpStream, idle_seconds: u32) -> io::Result<()> {
     let seconds = |count: u32| Duration::from_secs(count.into());
     sockopt::set_tcp_keepidle(stream, seconds(idle_seconds))?;
     sockopt::set_tcp_keepintvl(stream, seconds(idle_seconds.div_ceil(KEEPALIVE_PROBES)))?;

@@ -2,4 +2,5 @@
 
 mod accept;
 pub mod listener;
+mod sentinel;
 mod socket_file;

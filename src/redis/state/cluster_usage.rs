@@ -5,17 +5,16 @@
 //! therefore stops at a limit, beyond which the metaserver's estimate is used. Results are cached,
 //! and a measurement that takes long finishes in the background.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use tandem_client::{Error, ErrorKind};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::Keyspace;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Overview};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, NamespaceSize, Overview};
 use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Mutex;
@@ -42,10 +41,10 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The metaserver is not on the data path, so its absence may delay the counts only briefly.
 const METASERVER_TIMEOUT: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct ClusterUsage {
     /// By database.
-    pub keys: [u64; DATABASES],
+    pub keys: Vec<u64>,
     pub totals: ClusterTotals,
 }
 
@@ -67,7 +66,7 @@ pub struct ClusterTotals {
 
 #[derive(Default)]
 pub struct ClusterUsageCache {
-    usage: Cell<ClusterUsage>,
+    usage: RefCell<ClusterUsage>,
     counts_valid_until: Cell<Option<Time>>,
     /// If the counts are exact, the sidecar's number of writes before they were taken.
     counted_after_writes: Cell<Option<u64>>,
@@ -97,9 +96,15 @@ pub async fn current(server: &RespServer) -> ClusterUsage {
     let mut usage = server.shared.threads.run(0, measure).await.flatten().unwrap_or_default();
     let state = server.cluster.user();
     if let Some(options) = &*state.namespace.read() {
-        let (bytes, bytes_max) =
-            (state.namespace_bytes.load(Relaxed), options.bytes_max.unwrap_or(0));
-        usage.totals = ClusterTotals { bytes, peak_bytes: bytes, bytes_max, ..usage.totals };
+        let NamespaceSize { bytes, removed, .. } = *state.namespace_size.lock();
+        usage.totals = ClusterTotals {
+            bytes,
+            peak_bytes: bytes,
+            bytes_max: options.bytes_max.unwrap_or(0),
+            expired_keys: removed.expired,
+            evicted_keys: removed.evicted,
+            ..usage.totals
+        };
     }
     usage
 }
@@ -128,17 +133,21 @@ async fn refreshed(server: &Rc<RespServer>) -> ClusterUsage {
         // After a timeout, the task continues.
         drop(tokio::time::timeout(patience, task).await);
     }
-    cache.usage.get()
+    cache.usage.borrow().clone()
 }
 
 async fn measure(server: &RespServer) {
     let cache = &server.usage;
     cache.measuring_since.set(Some(clock::now()));
     let writes = count_writes(server).await;
-    let databases = server.cluster.user().keyspace().databases();
-    let counts = join_all(databases.map(|it| count_keys(&server.cluster, it)));
+    // A primary serves only a few counts at a time.
+    let counts = stream::iter(server.cluster.user().databases())
+        .map(|database| count_keys(&server.cluster, database))
+        .buffered(DATABASES)
+        .collect::<Vec<_>>();
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
-    let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
+    let ClusterUsage { keys: mut counts, totals } = cache.usage.borrow().clone();
+    counts.resize(results.len(), 0);
     let mut is_exact = true;
     let mut needs_estimate = false;
     let is_damaged = results[0].as_ref().is_err_and(|it| it.kind() == ErrorKind::DataLost);
@@ -159,8 +168,8 @@ async fn measure(server: &RespServer) {
     if is_damaged {
         counts[0] = totals.keys.saturating_sub(counts[1..].iter().sum());
     }
-    let keys = if needs_estimate { estimate(counts, &totals) } else { counts };
-    cache.usage.set(ClusterUsage { keys, totals });
+    let keys = if needs_estimate { estimate(&counts, &totals) } else { counts };
+    cache.usage.replace(ClusterUsage { keys, totals });
     let lifetime = if is_exact { EXACT_LIFETIME } else { ESTIMATE_LIFETIME };
     cache.counts_valid_until.set(Some(clock::now() + lifetime));
     cache.counted_after_writes.set(is_exact.then_some(writes));
@@ -172,7 +181,8 @@ async fn refresh_totals(server: &RespServer) {
     // They would reveal the data of other users.
     let user = server.cluster.user();
     if user.restriction().is_some() || user.keyspace() != Keyspace::Shared {
-        return cache.usage.update(|it| ClusterUsage { totals: ClusterTotals::default(), ..it });
+        cache.usage.borrow_mut().totals = ClusterTotals::default();
+        return;
     }
     if is_future(cache.totals_valid_until.get()) {
         return;
@@ -185,16 +195,19 @@ async fn refresh_totals(server: &RespServer) {
             let set = server.cluster.known_partitioner().map(|it| it.key_set(database.prefix()));
             overview.sizes.iter().find(|it| Some(it.0) == set).map_or(0, |it| it.1.keys)
         });
+        let namespaces = overview.namespaces.iter().map(|namespace| namespace.size);
+        let others = namespaces.fold(NamespaceSize::default(), NamespaceSize::plus).removed;
+        let expired_keys = overview.transactions.as_ref().map_or(0, |it| it.expired_keys);
         let totals = ClusterTotals {
             keys_in_set,
             keys: sizes().map(|it| it.keys).fold(0, u64::saturating_add),
             bytes,
-            peak_bytes: bytes.max(cache.usage.get().totals.peak_bytes),
+            peak_bytes: bytes.max(cache.usage.borrow().totals.peak_bytes),
             bytes_max: free_bytes(&overview).map_or(0, |free| bytes.saturating_add(free).max(1)),
-            evicted_keys: overview.evicted_keys,
-            expired_keys: overview.transactions.as_ref().map_or(0, |it| it.expired_keys),
+            evicted_keys: overview.evicted_keys.saturating_sub(others.evicted),
+            expired_keys: expired_keys.saturating_sub(others.expired),
         };
-        cache.usage.update(|it| ClusterUsage { totals, ..it });
+        cache.usage.borrow_mut().totals = totals;
     }
     cache.totals_valid_until.set(Some(clock::now() + ESTIMATE_LIFETIME));
 }
@@ -236,8 +249,8 @@ async fn count_keys(cluster: &ClusterAccess, database: Database) -> Result<Datab
 }
 
 /// Divides the remaining keys among the databases above the limit, in proportion to the keys in
-/// their key sets.
-fn estimate(counts: [u64; DATABASES], totals: &ClusterTotals) -> [u64; DATABASES] {
+/// their key sets. Only the shared keyspace has estimates.
+fn estimate(counts: &[u64], totals: &ClusterTotals) -> Vec<u64> {
     let is_large = |database: &usize| counts[*database] > COUNTED_KEYS_MAX;
     let small: u64 = counts.iter().filter(|it| **it <= COUNTED_KEYS_MAX).sum();
     let remaining = totals.keys.saturating_sub(small) as f64;
@@ -245,10 +258,10 @@ fn estimate(counts: [u64; DATABASES], totals: &ClusterTotals) -> [u64; DATABASES
     let numbered: f64 = (1..DATABASES).filter(is_large).map(|it| weights[it]).sum();
     weights[0] = (remaining - numbered).max(1.0);
     let all: f64 = (0..DATABASES).filter(is_large).map(|it| weights[it]).sum();
-    std::array::from_fn(|it| match is_large(&it) {
+    Vec::from_iter((0..DATABASES).map(|it| match is_large(&it) {
         true => counts[it].max((remaining * weights[it] / all).round() as u64),
         false => counts[it],
-    })
+    }))
 }
 
 #[cfg(test)]
@@ -263,8 +276,8 @@ mod tests {
         let mut counts = [0; DATABASES];
         (counts[0], counts[1], counts[3]) = (COUNTED_KEYS_MAX + 1, 7, COUNTED_KEYS_MAX + 1);
         let mut totals = ClusterTotals::default();
-        assert_eq!(estimate(counts, &totals), counts);
+        assert_eq!(estimate(&counts, &totals), counts);
         (totals.keys, totals.keys_in_set[3]) = (1_000_007, 200_000);
-        assert_eq!(estimate(counts, &totals)[..4], [800_000, 7, 0, 200_000]);
+        assert_eq!(estimate(&counts, &totals)[..4], [800_000, 7, 0, 200_000]);
     }
 }

@@ -6,6 +6,7 @@ mod drain;
 mod monitors;
 mod namespace_reports;
 pub mod namespaces;
+pub mod parameters;
 mod profile;
 pub mod reports;
 pub mod shared;
@@ -128,7 +129,8 @@ impl RespServer {
     /// This thread's counters, including those that its cluster client keeps.
     pub(crate) fn counters(&self) -> RefMut<'_, SidecarCounters> {
         let mut counters = RefMut::map(self.stats.borrow_mut(), |stats| &mut stats.counters);
-        counters.two_phase_commits += self.cluster.session.engine().take_two_phase_commits();
+        counters.two_phase_commits +=
+            self.cluster.session.engine().take_two_phase_commits(self.user.keyspace());
         counters
     }
 

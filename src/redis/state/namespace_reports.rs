@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -81,10 +80,9 @@ async fn report(shared: &SharedSidecar, table: &NamespaceTable, client: &Client,
             && let SidecarAnswer::Namespaces { registration, sizes } = *answer
         {
             let users = table.users();
-            for (user, bytes) in
-                sizes.iter().filter_map(|(it, bytes)| Some((users.get(it)?, *bytes)))
+            for (user, size) in sizes.iter().filter_map(|(it, size)| Some((users.get(it)?, *size)))
             {
-                user.execution.user.namespace_bytes.store(bytes, Relaxed);
+                *user.execution.user.namespace_size.lock() = size;
             }
             if known_registration.replace(registration) != Some(registration) {
                 users.values().for_each(|user| user.execution.user.subscribers.start_reporting());

@@ -17,12 +17,12 @@ use parking_lot::Mutex;
 use tandem_client::{Client, NamespaceLogins};
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
 use tandem_protocol::message::{NamespaceAnswer, NamespacePassword, NamespaceRequest};
-use tandem_protocol::settings::{Namespace, Namespaces, PasswordHash};
+use tandem_protocol::settings::{Namespace, NamespaceOptions, Namespaces, PasswordHash};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
-use super::shared::SharedSidecar;
+use super::shared::{SharedSidecar, SnapshotSource};
 use super::users::{DEFAULT_USER, SharedUser, UserPhase};
 use super::{RespServer, namespace_reports};
 use crate::memory::SHARE_FACTOR;
@@ -77,6 +77,26 @@ impl SharedSidecar {
             added: Notify::new(),
         });
     }
+
+    /// The source of a user's RDB files. That of a namespace presents only its own passwords.
+    pub(crate) fn snapshot_source(&self, user: &SharedUser) -> Option<SnapshotSource> {
+        let keyspace @ Keyspace::Namespace(prefix) = user.keyspace() else {
+            return Some(user.identity.get()?.snapshots.clone());
+        };
+        let logins = NamespaceLogins::default();
+        for (password, known) in &self.namespaces.get()?.known.lock().passwords {
+            if known.prefix == prefix {
+                logins.add(password.clone(), known.version);
+            }
+        }
+        let source = self.namespace_snapshots.get()?.clone();
+        Some(Arc::new(move || source(keyspace, logins.clone())))
+    }
+}
+
+fn set_options(user: &SharedUser, mut options: NamespaceOptions, version: u64) {
+    user.assign(std::mem::take(&mut options.parameters), version);
+    *user.execution.user.namespace.write() = Some(options);
 }
 
 impl NamespaceTable {
@@ -99,7 +119,7 @@ impl NamespaceTable {
         namespace: Namespace,
     ) -> Option<Arc<SharedUser>> {
         let mut known = self.known.lock();
-        let prefix = found.prefix;
+        let KnownPassword { prefix, version, .. } = found;
         if !known.passwords.contains_key(password) {
             self.presented.add(password.clone(), found.version);
             known.passwords.insert(password.clone(), found);
@@ -109,7 +129,7 @@ impl NamespaceTable {
         }
         let options = shared.options.in_keyspace(Keyspace::Namespace(prefix));
         let user = SharedUser::new(&namespace.name, &options, shared.buffers.share());
-        *user.execution.user.namespace.write() = Some(namespace.options);
+        set_options(&user, namespace.options, version);
         user.advance_to(UserPhase::Running);
         known.users.insert(prefix, user.clone());
         self.added.notify_one();
@@ -133,7 +153,7 @@ impl NamespaceTable {
             password.version = version;
             match listed.live.get(&password.prefix).zip(users.get(&password.prefix)) {
                 Some((namespace, user)) if namespace.passwords.contains(&password.hash) => {
-                    *user.execution.user.namespace.write() = Some(namespace.options.clone());
+                    set_options(user, namespace.options.clone(), version);
                 }
                 _ => retired.extend([password.hash]),
             }
@@ -203,6 +223,9 @@ impl RespServer {
         else {
             return Ok(());
         };
+        if namespace.options.is_offline {
+            return Err("the namespace is offline while `tandem namespace reshard` runs".to_owned());
+        }
         let found = KnownPassword { prefix, hash, version };
         if let Some(user) = table.insert(&self.shared, password, found, namespace) {
             let is_first = !std::mem::replace(&mut table.known.lock().has_tasks, true);
@@ -249,6 +272,7 @@ async fn refresh(shared: &SharedSidecar, table: &NamespaceTable, client: &Client
             continue;
         };
         let (retired, ended) = table.update(&asked, version, &namespaces);
+        shared.call_everywhere(|server| server.pubsub.limit_tracked_keys()).await;
         if retired.is_empty() {
             continue;
         }

@@ -1,7 +1,7 @@
 //! Finds a user's hottest and largest keys, while somebody looks at them in the console.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -56,7 +56,7 @@ pub struct Profiler {
     counted_since: Time,
     largest: Vec<(Bytes, u64)>,
     /// By database. The search starts again at its end.
-    positions: [ScanPosition; Database::COUNT as usize],
+    positions: BTreeMap<Database, ScanPosition>,
 }
 
 fn top(keys: impl IntoIterator<Item = (Bytes, u64)>) -> Vec<(Bytes, u64)> {
@@ -115,9 +115,9 @@ impl Profiler {
         if self.profiling != Profiling::CommandsAndKeys {
             return Ok(());
         }
-        for database in cluster.user().keyspace().databases() {
+        for database in cluster.user().databases() {
             let range = DatabaseRange::new(&cluster.session, database, b"").await?;
-            let position = &mut self.positions[usize::from(database.index())];
+            let position = self.positions.entry(database).or_default();
             let range = range.restricted(restriction.as_deref());
             let (found, next) = range.page(&cluster.session, position.clone(), SEARCH_PAGE).await?;
             *position = next.unwrap_or_default();

@@ -4,7 +4,6 @@
 //! thread (`RespServer`), and is read by a call to that thread (`threads.rs`). The state here is
 //! shared instead. `GET` and `SET` only read atomic variables of it, which rarely change.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64};
@@ -12,8 +11,10 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, RwLock};
+use tandem_client::NamespaceLogins;
 use tandem_client::engine::MemoryPool;
 use tandem_os::clock;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{SidecarId, UNREACHABLE_SERVERS_MAX, WorkerAddress};
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -39,8 +40,9 @@ pub type RespTlsHandshake =
 /// Blocks until it has an RDB file of all keys. This crate does not depend on backups.
 pub type SnapshotSource = Arc<dyn Fn() -> Result<File, String> + Send + Sync>;
 
-/// The values of the tuning parameters that were set.
-pub type TuningParameters = BTreeMap<&'static str, String>;
+/// Like `SnapshotSource` for a namespace, given its passwords.
+pub type NamespaceSnapshotSource =
+    Arc<dyn Fn(Keyspace, NamespaceLogins) -> Result<File, String> + Send + Sync>;
 
 /// The initial `tcp-keepalive`. Redis has 300, but a dead client that is blocked takes an element
 /// as long as its connection exists.
@@ -54,6 +56,7 @@ pub struct SharedSidecar {
     pub options: SidecarOptions,
     /// Creates the observer of each `RespServer`.
     pub latency_observers: OnceLock<Box<dyn Fn() -> CommandLatencyObserver + Send + Sync>>,
+    pub namespace_snapshots: OnceLock<NamespaceSnapshotSource>,
     pub(crate) default_user: Arc<SharedUser>,
     pub(crate) users: RwLock<NamedUsers>,
     /// Without it, no password of a namespace is accepted.
@@ -97,6 +100,7 @@ impl SharedSidecar {
         let shared = SharedSidecar {
             latency_observers: OnceLock::new(),
             default_user: SharedUser::new(DEFAULT_USER, &options, buffers.clone()),
+            namespace_snapshots: OnceLock::new(),
             namespaces: OnceLock::new(),
             report_id: OnceLock::new(),
             users: RwLock::default(),

@@ -24,7 +24,8 @@ use tokio::task::spawn_local;
 
 use super::RespServer;
 use super::monitors::Monitors;
-use super::shared::{SharedSidecar, SnapshotSource, TuningParameters};
+use super::parameters::AssignedParameters;
+use super::shared::{SharedSidecar, SnapshotSource};
 use super::slowlog::Slowlog;
 use super::stats::CommandRate;
 use crate::commands::user::UserState;
@@ -69,7 +70,9 @@ pub struct SharedUser {
     pub connections: Arc<()>,
     pub slowlog: Slowlog,
     pub monitors: Monitors,
-    pub tuning: Mutex<TuningParameters>,
+    pub parameters: Mutex<AssignedParameters>,
+    /// Held while the metaserver stores parameters.
+    pub configuring: tokio::sync::Mutex<()>,
     pub command_rate: Mutex<CommandRate>,
     /// Commands wait while the first report asks for the user's permissions.
     pub is_starting: AtomicBool,
@@ -108,7 +111,8 @@ impl SharedUser {
             connections: Arc::default(),
             slowlog: Slowlog::new(options.slowlog_threshold),
             monitors: Monitors::default(),
-            tuning: Mutex::default(),
+            parameters: Mutex::default(),
+            configuring: tokio::sync::Mutex::default(),
             command_rate: Mutex::default(),
             is_starting: AtomicBool::new(false),
             is_profiled: AtomicBool::new(false),

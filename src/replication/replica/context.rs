@@ -1,11 +1,12 @@
 //! The interface from a replica to its worker.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, Reply, SizeLimits, ToMeta,
+    KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, RemovedKeys, Reply,
+    SizeLimits, ToMeta,
 };
 use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{FreeSpace, SpaceLevel};
@@ -121,6 +122,7 @@ pub struct WorkerCounters {
     beacons: u64,
     calls: u64,
     pub transactions: TransactionCounters,
+    pub removed_keys: BTreeMap<NamespacePrefix, RemovedKeys>,
     pub integrity: IntegrityCounters,
     /// The sum of the loss epochs of all key sets, as of the last housekeeping.
     pub loss_epochs: u64,
@@ -135,6 +137,20 @@ pub struct WorkerCounters {
 }
 
 impl WorkerCounters {
+    pub(crate) fn count_expired(&mut self, key: &[u8]) {
+        self.transactions.expired_keys += 1;
+        if let Some((prefix, _)) = NamespacePrefix::split(key) {
+            self.removed_keys.entry(prefix).or_default().expired += 1;
+        }
+    }
+
+    pub(crate) fn count_evicted(&mut self, key: &[u8]) {
+        self.transactions.evicted_keys += 1;
+        if let Some((prefix, _)) = NamespacePrefix::split(key) {
+            self.removed_keys.entry(prefix).or_default().evicted += 1;
+        }
+    }
+
     pub fn next_read(&mut self) -> ReadToken {
         self.reads += 1;
         ReadToken(self.reads)

@@ -61,6 +61,7 @@ impl Worker {
             | ToServer::Settings(_)
             | ToServer::OverQuota(_)
             | ToServer::FullNamespaces(_)
+            | ToServer::NamespaceExcess(_)
             | ToServer::Replicas(_)
             | ToServer::Voters(_)
             | ToServer::Scrub(_)

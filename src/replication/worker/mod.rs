@@ -45,10 +45,13 @@ mod tests;
 mod view;
 mod write_window;
 
+use std::collections::BTreeMap;
+
 use tandem_protocol::Machine;
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    DiskIdentity, KeyRules, Registration, SizeLimits, StoredKeySetReport, WriteStatus,
+    DiskIdentity, KeyRules, Registration, RemovedKeys, SizeLimits, StoredKeySetReport, WriteStatus,
 };
 use tandem_protocol::settings::CacheRules;
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
@@ -281,6 +284,12 @@ impl Worker {
             TransactionStats { counters: self.counters.transactions, ..Default::default() };
         self.replicas.iter().for_each(|replica| replica.add_stats(now, &mut stats));
         stats
+    }
+
+    /// The keys of each namespace that this worker has expired or evicted.
+    #[must_use]
+    pub fn removed_keys(&self) -> &BTreeMap<NamespacePrefix, RemovedKeys> {
+        &self.counters.removed_keys
     }
 
     /// What this worker's replicas have repaired.

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tandem_net::{CloseReason, QuicConnection};
 use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
+use tandem_protocol::database::is_functions_key;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
 use tandem_protocol::message::{
@@ -211,24 +212,29 @@ impl Authorizer {
     }
 
     /// In a namespace, its password and its size apply instead of the client's prefixes and quota.
+    /// The size does not restrict functions, because deleting one stores the others again.
     fn check_keyspace(
         &self,
         connection: &QuicConnection,
         command: &Command,
     ) -> Result<Keyspace, Refusal> {
         let is_client = self.name.is_some();
-        // These return the rows of all keyspaces. An older backup would not list the namespaces.
-        if matches!(command, Command::ScanRows { .. } | Command::WatchRows { .. })
-            && !self.current.namespaces.namespaces().is_unused()
-        {
-            if is_client {
-                return Err(Refusal::PermissionDenied);
-            } else if connection.hello().features & FEATURE_NAMESPACES == 0 {
+        if matches!(command, Command::ScanRows { .. } | Command::WatchRows { .. }) {
+            // An older backup would not list the namespaces, and an older client cannot skip them.
+            if connection.hello().features & FEATURE_NAMESPACES == 0
+                && !self.current.namespaces.namespaces().is_unused()
+            {
                 return Err(Refusal::Unsupported);
+            }
+            if is_client {
+                self.logins.borrow_mut().on_rows_requested();
             }
         }
         match command.keyspace() {
-            Some(keyspace) => self.check_in(keyspace, || command.stores()).map(|()| keyspace),
+            Some(keyspace) => {
+                let stores = || command.stores() && command.any_key(|key| !is_functions_key(key));
+                self.check_in(keyspace, stores).map(|()| keyspace)
+            }
             None if is_client => Err(Refusal::PermissionDenied),
             None => {
                 let mut checked = Ok(());
@@ -261,7 +267,8 @@ impl Authorizer {
     /// against the rate limit, which then delays the client's next requests.
     pub fn admit_steps(&mut self, steps: &[Step]) -> bool {
         self.refresh();
-        if steps.iter().any(|it| self.check_in(Keyspace::of(&it.key), || it.stores()).is_err()) {
+        let stores = |step: &Step| step.stores() && !is_functions_key(&step.key);
+        if steps.iter().any(|it| self.check_in(Keyspace::of(&it.key), || stores(it)).is_err()) {
             return false;
         }
         let Some(grant) = &self.grant else { return true };

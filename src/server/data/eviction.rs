@@ -1,8 +1,11 @@
 //! Measures how much the caches must shrink, and asks the worker's key sets to evict that much
 //! (rule 71).
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
 use tandem_protocol::database::Database;
-use tandem_protocol::keyspace::{Keyspace, has_prefix};
+use tandem_protocol::keyspace::{Keyspace, NamespacePrefix, has_prefix};
 use tandem_protocol::settings::{CacheRule, CacheRules, EvictionRequest, Namespaces};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Key, KeySet};
@@ -11,6 +14,7 @@ use tandem_replication::worker::Worker;
 
 use super::access::AccessSnapshot;
 use super::runtime::WorkerRuntime;
+use super::storage::namespace_usage::NamespaceUsage;
 use super::thread::WorkerDriver;
 
 /// The part of a server's data that must be evicted.
@@ -53,9 +57,13 @@ pub fn request(driver: &WorkerDriver, rules: &AccessSnapshot, excess: SpaceExces
     let (caches, namespaces) = (&rules.caches, rules.namespaces.namespaces());
     let requests = driver.with(|machine, runtime| {
         let mut requests = for_space(machine, runtime, caches, excess);
-        for replica in machine.replicas().iter().filter(|it| it.is_primary()) {
-            requests.extend(for_sizes(runtime, caches, replica.set()));
-            requests.extend(for_namespaces(runtime, namespaces, replica.set()));
+        requests.extend(led_sets(machine).flat_map(|set| for_sizes(runtime, caches, set)));
+        if let Some(usage) = &runtime.usage.namespaces {
+            // This also bounds a sharded namespace while there is no metaserver.
+            let sizes = usage.sizes(led_sets(machine), namespaces).into_iter();
+            let excess = sizes.map(|(it, size)| (it, size.excess(&namespaces.live[&it].options)));
+            let excess = excess.filter(|(_, bytes)| *bytes > 0).collect();
+            requests.extend(for_namespaces(machine, usage, namespaces, excess));
         }
         requests
     });
@@ -86,27 +94,62 @@ fn for_space(
     sizes.into_iter().map(request).collect()
 }
 
-/// Divides each namespace's excess among its cache databases, in proportion to their sizes. Each
-/// key set has an equal share of a sharded namespace's size.
-fn for_namespaces(
-    runtime: &WorkerRuntime,
-    namespaces: &Namespaces,
-    set: KeySet,
-) -> Vec<EvictionRequest> {
-    let Some(usage) = &runtime.usage.namespaces else { return Vec::new() };
-    let sizes = usage.sizes([set].into_iter(), namespaces);
-    let requests = usage.databases(set).filter_map(|(database, counted)| {
-        let Keyspace::Namespace(prefix) = database.keyspace() else { return None };
-        let (options, size) = (&namespaces.live.get(&prefix)?.options, sizes.get(&prefix)?);
-        let sets = if prefix.key_set().is_some() { 1 } else { runtime.view.spread().count };
-        let excess = size.bytes.checked_sub(options.bytes_max?.checked_div(sets.into())?)?;
-        let share = u128::from(excess.min(size.cache_bytes)) * u128::from(counted.evictable);
-        let bytes = share.checked_div(size.cache_bytes.into())? as u64;
-        let is_cache = options.cache_databases.contains(&database.index());
-        let cache = Some(database.key_prefix(&Key::new()));
-        (is_cache && bytes > 0).then_some(EvictionRequest { set, cache, bytes })
+/// Evicts this worker's part of what the metaserver has found in excess in sharded namespaces.
+pub fn on_excess(
+    driver: &WorkerDriver,
+    rules: &AccessSnapshot,
+    excess: Vec<(NamespacePrefix, u64)>,
+) {
+    let namespaces = rules.namespaces.namespaces();
+    let requests = driver.with(|machine, runtime| {
+        let Some(usage) = &runtime.usage.namespaces else { return Vec::new() };
+        for_namespaces(machine, usage, namespaces, excess.into_iter().collect())
     });
-    requests.collect()
+    driver.submit(WorkerInput::Evict(requests));
+}
+
+fn led_sets(machine: &Worker) -> impl Iterator<Item = KeySet> {
+    machine.replicas().iter().filter(|it| it.is_primary()).map(|it| it.set())
+}
+
+/// Divides the excess of each namespace among its cache databases in this worker's key sets.
+///
+/// Each request evicts at least one key, so a small excess goes to few of them: the largest give up
+/// to a quarter of their bytes each, or a larger part if all of them must.
+fn for_namespaces(
+    machine: &Worker,
+    usage: &NamespaceUsage,
+    namespaces: &Namespaces,
+    excess: BTreeMap<NamespacePrefix, u64>,
+) -> Vec<EvictionRequest> {
+    let mut requests = Vec::new();
+    let mut caches = BTreeMap::<_, Vec<_>>::new();
+    for set in led_sets(machine).filter(|_| !excess.is_empty()) {
+        for (database, counted) in usage.databases(set) {
+            if let Keyspace::Namespace(prefix) = database.keyspace()
+                && let Some(namespace) = namespaces.live.get(&prefix)
+                && namespace.options.cache_databases.contains(&database.index())
+                && counted.evictable > 0
+            {
+                caches.entry(prefix).or_default().push((counted.evictable, set, database));
+            }
+        }
+    }
+    for (prefix, wanted) in excess {
+        let mut parts = caches.remove(&prefix).unwrap_or_default();
+        parts.sort_unstable_by_key(|part| Reverse(*part));
+        let total: u64 = parts.iter().map(|(size, ..)| size).sum();
+        let mut left = wanted;
+        for (size, set, database) in parts {
+            let share =
+                (u128::from(wanted.max(total / 4)) * u128::from(size)).div_ceil(total.into());
+            let bytes = left.min(share as u64);
+            left -= bytes;
+            let cache = Some(database.key_prefix(&Key::new()));
+            requests.extend((bytes > 0).then_some(EvictionRequest { set, cache, bytes }));
+        }
+    }
+    requests
 }
 
 fn for_sizes(

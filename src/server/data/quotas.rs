@@ -104,9 +104,14 @@ async fn follow(
         }
         driver.with(|machine, runtime| {
             let led = || machine.replicas().iter().filter(|it| it.is_primary()).map(|it| it.set());
-            if let Some(sizes) =
+            if let Some(mut sizes) =
                 runtime.usage.namespaces.as_ref().map(|it| it.sizes(led(), namespaces))
             {
+                for (prefix, removed) in machine.removed_keys() {
+                    if namespaces.live.contains_key(prefix) {
+                        sizes.entry(*prefix).or_default().removed = *removed;
+                    }
+                }
                 runtime.send_meta(&ToMeta::NamespaceSizes(Vec::from_iter(sizes)), false);
             }
             let sums = runtime.usage.sums(led());

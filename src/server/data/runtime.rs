@@ -13,6 +13,7 @@ use tandem_protocol::message::{
     ClusterAnswer, Command, DeclineReason, FromExecutor, PeerMessage, RegistrationDelayReason,
     Reply, ScriptResult, ToExecutor, ToMeta,
 };
+use tandem_protocol::system::VisibleRows;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
@@ -209,6 +210,17 @@ impl WorkerRuntime {
         let _ = self.reports.send(report);
     }
 
+    /// A client's backup gets only the rows of its own namespaces (rule 84).
+    #[inline]
+    fn without_hidden_rows(&self, link: LinkId, answer: &Reply) -> Option<Reply> {
+        if !VisibleRows::applies_to(answer) {
+            return None;
+        }
+        let logins = self.logins.get(&link)?.borrow();
+        let visible = || logins.visible_rows(&self.context.access.current().namespaces);
+        logins.reads_rows().then(|| visible().filter(answer.clone()))
+    }
+
     fn reply(&mut self, handle: RequestHandle, answer: &Reply) {
         self.metrics.on_answer(answer);
         let Some(connection) = self.clients.get(&handle.link) else {
@@ -219,8 +231,10 @@ impl WorkerRuntime {
             }
             return;
         };
-        let substitute =
-            answer.substitute().filter(|_| connection.queued_bytes() > ANSWERS_BYTES_MAX);
+        let substitute = answer
+            .substitute()
+            .filter(|_| connection.queued_bytes() > ANSWERS_BYTES_MAX)
+            .or_else(|| self.without_hidden_rows(handle.link, answer));
         let answer = substitute.as_ref().unwrap_or(answer);
         self.observer.on_reply(handle, answer, Some(connection));
         let request = handle.request;

@@ -17,12 +17,13 @@ use tandem_net::{
 };
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, LinkPurpose, MetaserverSpace,
-    MetaserverStatus, Overview, SidecarAnswer,
+    MetaserverStatus, NamespaceAnswer, NamespaceRequest, Overview, SettingsRequest, SidecarAnswer,
 };
-use tandem_protocol::settings::ConnectionLogins;
+use tandem_protocol::settings::{ConfigParameters, ConnectionLogins, NamespaceChange};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
@@ -262,6 +263,10 @@ impl FrameHandler for ClusterRequestReader {
                 ClusterAnswer::Credentials(self.facts.certificates.report())
             }
             ClusterRequest::Endings => ClusterAnswer::Endings(self.facts.endings.report()),
+            ClusterRequest::Namespaces(NamespaceRequest::Configure { prefix, parameters }) => {
+                self.configure(id, prefix, parameters);
+                return Ok(());
+            }
             ClusterRequest::Namespaces(request) => {
                 let directory = self.facts.namespaces.directory();
                 crate::logins::answer(Arc::make_mut(&mut self.logins), &directory, &request)
@@ -276,8 +281,8 @@ impl FrameHandler for ClusterRequestReader {
                     if let ClusterAnswer::Sidecar(sidecar) = &mut response
                         && let SidecarAnswer::Namespaces { sizes, .. } = &mut **sidecar
                     {
-                        for (prefix, bytes) in sizes {
-                            *bytes = namespaces.size(*prefix).bytes;
+                        for (prefix, size) in sizes {
+                            *size = namespaces.size(*prefix);
                         }
                     }
                     answer(&connection, id, response);
@@ -303,25 +308,56 @@ impl ClusterRequestReader {
             // The state machine answers, once the time is durable.
             self.facts.backups.record(at);
         }
+        let (facts, admin) = (self.facts.clone(), self.admin);
+        self.submit(id, request, admin, move |mut response| {
+            if let ClusterAnswer::Overview(overview) = &mut response {
+                facts.add_to(overview);
+                if admin {
+                    overview.integrity = facts.integrity.by_server(true);
+                }
+            }
+            response
+        });
+    }
+
+    /// An application may change the parameters of its namespace, and sees no other setting.
+    fn configure(&self, id: u64, prefix: NamespacePrefix, parameters: ConfigParameters) {
+        if self.logins.check(&self.facts.namespaces.directory(), prefix).is_err() {
+            let refusal = ClusterAnswer::Refused(ClusterRefusal::NotAdministrator);
+            return answer(&self.connection, id, refusal);
+        }
+        let change = SettingsRequest::Namespace(NamespaceChange::Configure { prefix, parameters });
+        self.submit(id, ClusterRequest::Settings(change), true, move |response| match response {
+            ClusterAnswer::Settings(mut report) => {
+                let namespace = report.current.namespaces.live.remove(&prefix);
+                let parameters = namespace.map(|it| it.options.parameters).unwrap_or_default();
+                let version = report.current.version;
+                ClusterAnswer::Namespaces(
+                    NamespaceAnswer::Configured { version, parameters }.into(),
+                )
+            }
+            refusal => refusal,
+        });
+    }
+
+    fn submit(
+        &self,
+        id: u64,
+        request: ClusterRequest,
+        admin: bool,
+        finish: impl FnOnce(ClusterAnswer) -> ClusterAnswer + 'static,
+    ) {
         let (reply, answered) = oneshot::channel();
-        let pending = PendingClusterRequest { request, admin: self.admin, reply };
+        let pending = PendingClusterRequest { request, admin, reply };
         // A closed queue drops the reply, as happens when the metaserver stops.
         if let Err(TrySendError::Full(_)) = self.requests.try_send(pending) {
             return answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));
         }
         let connection = self.connection.clone();
-        let facts = self.facts.clone();
-        let admin = self.admin;
         spawn_local(async move {
             // No reply means that the metaserver is stopping. The client sees its connection close.
-            if let Ok(mut response) = answered.await {
-                if let ClusterAnswer::Overview(overview) = &mut response {
-                    facts.add_to(overview);
-                    if admin {
-                        overview.integrity = facts.integrity.by_server(true);
-                    }
-                }
-                answer(&connection, id, response);
+            if let Ok(response) = answered.await {
+                answer(&connection, id, finish(response));
             }
         });
     }

@@ -54,6 +54,20 @@ impl NamespaceTracker {
         state.evaluate(now)
     }
 
+    /// A worker's part of what each sharded namespace must evict, in proportion to its caches.
+    pub fn excess_at(&self, link: LinkId) -> Vec<(NamespacePrefix, u64)> {
+        let state = lock(&self.0);
+        let part = |&(prefix, own): &(NamespacePrefix, NamespaceSize)| {
+            let namespace = state.directory.namespaces().live.get(&prefix)?;
+            let whole = state.size(prefix);
+            let product =
+                u128::from(whole.excess(&namespace.options)) * u128::from(own.cache_bytes);
+            (product > 0).then(|| (prefix, product.div_ceil(whole.cache_bytes.into()) as u64))
+        };
+        let reported = state.reports.get(&link).into_iter().flatten();
+        reported.filter(|(prefix, _)| prefix.key_set().is_none()).filter_map(part).collect()
+    }
+
     pub fn on_disconnect(&self, now: Time, link: LinkId) {
         let mut state = lock(&self.0);
         if state.reports.contains_key(&link) {
@@ -101,7 +115,7 @@ impl TrackerState {
         for &(prefix, size) in &report {
             self.sizes.insert(prefix, self.size(prefix).plus(size));
         }
-        self.sizes.retain(|_, sum| sum.bytes > 0);
+        self.sizes.retain(|_, sum| *sum != NamespaceSize::default());
         if !report.is_empty() {
             self.reports.insert(link, report);
         }
@@ -148,7 +162,7 @@ mod tests {
         let tracker = NamespaceTracker::default();
         tracker.on_settings(Time(0), Arc::new(NamespaceDirectory::new(&settings)));
         let report = |now, link, bytes, cache_bytes| {
-            let size = NamespaceSize { bytes, cache_bytes };
+            let size = NamespaceSize { bytes, cache_bytes, ..NamespaceSize::default() };
             tracker.on_report(now, LinkId(link), vec![(prefix, size)]);
             tracker.full().map(|full| full.len())
         };
@@ -157,5 +171,15 @@ mod tests {
         assert_eq!([report(now, 2, 60, 30), report(now, 2, 60, 20)], [Some(0), Some(1)]);
         tracker.on_disconnect(now, LinkId(2));
         assert_eq!([now, now + REPORT_GRACE].map(|at| report(at, 1, 60, 0)), [Some(1), Some(0)]);
+
+        for (link, bytes) in [(1, 30), (2, 60)] {
+            report(now, link, bytes, bytes);
+        }
+        assert_eq!(tracker.excess_at(LinkId(2)), [], "uneven workers evict nothing below the size");
+        report(now, 2, 90, 90);
+        assert_eq!(
+            [1, 2].map(|link| tracker.excess_at(LinkId(link))),
+            [[(prefix, 5)], [(prefix, 15)]]
+        );
     }
 }

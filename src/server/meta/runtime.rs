@@ -158,6 +158,10 @@ impl MetaRuntime {
         if self.namespaces.on_report(clock::now(), link, sizes) {
             self.servers.keys().for_each(|link| self.send_quotas(*link));
         }
+        let excess = self.namespaces.excess_at(link);
+        if !excess.is_empty() {
+            self.send(link, &ToServer::NamespaceExcess(excess), false);
+        }
     }
 
     /// A connected server that lacks `feature`.

@@ -80,7 +80,9 @@ fn the_instructions_work_and_ctrl_c_leaves_nothing() {
     let mut demo = machine.demo(&[]);
     let text = demo.stdout.until("Press Ctrl-C");
     assert!(text.contains(&format!("http://127.0.0.1:{}/", machine.port)), "{text}");
-    assert!(text.contains(&format!("redis-cli -p {} get", machine.redis_port)), "{text}");
+    let password = text.split_once("  Redis    redis://demo:").and_then(|it| it.1.split_once('@'));
+    let (password, address) = password.expect("a URL");
+    assert!(address.starts_with(&format!("127.0.0.1:{}\n", machine.redis_port)), "{text}");
     assert_eq!(metrics::http(machine.port, "GET", "/").expect("the console").0, 200);
 
     let starts = ["  unset ", "  export ", "  tandem ", "  kill "];
@@ -90,8 +92,8 @@ fn the_instructions_work_and_ctrl_c_leaves_nothing() {
     let other = "export TANDEM_ENDPOINTS=127.0.0.1:1 TANDEM_KEY=missing TANDEM_AS=nobody";
     assert!(machine.shell(&format!("{other}\n{}", commands.join("\n"))).contains("hello"));
     let mut redis = TcpStream::connect((Ipv4Addr::LOCALHOST, machine.redis_port)).expect("open");
-    redis.write_all(b"STRLEN greeting\r\n").expect("it reads");
-    assert_eq!(BufReader::new(redis).lines().next().expect("a reply").expect("text"), ":5");
+    write!(redis, "AUTH {password}\r\nSTRLEN greeting\r\n").expect("it reads");
+    assert_eq!(BufReader::new(redis).lines().nth(1).expect("a reply").expect("text"), ":5");
     demo.stderr.until("server-1 exited (signal: 9");
     demo.stderr.until("server-1 restarted");
 

@@ -73,6 +73,11 @@ impl Redis {
         self.0.send(&[arguments]).expect("the sidecar reads");
     }
 
+    /// Fails if the connection is closed.
+    pub fn try_ask(&mut self, arguments: &[&str]) -> anyhow::Result<OwnedFrame> {
+        Ok(self.0.pipeline(&[arguments])?.remove(0))
+    }
+
     pub fn receive(&mut self) -> OwnedFrame {
         self.0.receive(1).expect("the sidecar replies").remove(0)
     }

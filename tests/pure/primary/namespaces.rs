@@ -14,7 +14,7 @@ fn prefix(id: u8) -> NamespacePrefix {
 }
 
 fn write(node: &mut Node, id: u8, number: usize) {
-    let database = Keyspace::Namespace(prefix(id)).databases()[number % 16];
+    let database = Keyspace::Namespace(prefix(id)).databases(16)[number % 16];
     let key = database.key(&number.to_string().into());
     let reply = node.call(Command::PutWithTtl { key, value: "value".into(), ttl_ms: 600_000 });
     assert!(matches!(reply, Reply::Written { .. }), "{reply:?}");

@@ -26,6 +26,8 @@ const NODE_OVERHEAD_BYTES: usize = 64 << 20;
 #[derive(Clone)]
 pub struct RdbImportOptions {
     pub keyspace: Keyspace,
+    /// The number of databases in `keyspace`.
+    pub databases: u8,
     /// Precedes each key within its database.
     pub prefix: Bytes,
     /// The keys of other databases are ignored.
@@ -168,8 +170,11 @@ impl<R: Read> RdbItemReader<R> {
 
     /// The key in the cluster, or why there is none.
     fn target_key(&self, source: &RdbKey) -> Result<Bytes, String> {
-        let Some(database) = self.options.keyspace.numbered(source.database) else {
-            return Err(format!("is in a database above {}", Database::COUNT - 1));
+        let RdbImportOptions { keyspace, databases, .. } = self.options;
+        let Some(database) = keyspace.numbered(source.database).filter(|it| it.index() < databases)
+        else {
+            let last = databases - 1;
+            return Err(format!("is in a database above {last} (see --databases of a namespace)"));
         };
         let name = Bytes::from([&self.options.prefix[..], &source.name].concat());
         if database == Database::DEFAULT && name.starts_with(RESERVED_PREFIX) {

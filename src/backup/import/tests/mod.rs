@@ -37,6 +37,7 @@ fn reading(layout: ImportTextFormat, encoding: Option<&'static Encoding>) -> Imp
 pub(super) fn rdb_options(value_bytes_max: u32) -> RdbImportOptions {
     RdbImportOptions {
         keyspace: Default::default(),
+        databases: 16,
         prefix: Default::default(),
         database: None,
         slots: None,

@@ -14,6 +14,7 @@ use serde_json::json;
 use tandem_client::block_on;
 use tandem_config::{ClusterConfig, ResolvedClientConfig};
 use tandem_os::clock;
+use tandem_protocol::database::Database;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::ServerId;
 use tandem_server::process::log_in;
@@ -170,6 +171,7 @@ fn overview(
         config: config.clone(),
         credentials,
         keyspace: Default::default(),
+        databases: Database::COUNT,
         limits: ServerLimits::default(),
         timeout: globals.timeout.unwrap_or(STATUS_TIMEOUT),
         format: globals.format,

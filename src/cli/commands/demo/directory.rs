@@ -141,7 +141,7 @@ fn create_certificates(directory: &Path, config: &str, destination: &Path) -> Re
 }
 
 /// Writes `file` atomically.
-fn replace(directory: &Path, file: &Path, text: &str) -> Result<()> {
+pub fn replace(directory: &Path, file: &Path, text: &str) -> Result<()> {
     let mut new = NamedTempFile::new_in(directory)?;
     new.write_all(text.as_bytes())?;
     new.as_file().sync_all()?;

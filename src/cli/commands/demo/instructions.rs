@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use tandem_protocol::text;
 
 use super::directory::DemoDirectory;
+use super::namespace::NAME;
 use super::process::DemoProcess;
 use super::supervisor::RESTART_DELAY;
 use super::{cluster_file, ports};
@@ -30,6 +31,8 @@ pub struct DemoInstructions<'a> {
     pub directory: &'a DemoDirectory,
     /// The first one is a server.
     pub processes: Vec<&'a DemoProcess>,
+    /// Of the demo's namespace.
+    pub password: String,
     pub redis_port: u16,
 }
 
@@ -52,6 +55,10 @@ impl DemoInstructions<'_> {
         format!("{scheme}://{}/", cluster_file::console(config))
     }
 
+    fn url(&self) -> String {
+        format!("redis://{NAME}:{}@{}", self.password, ports::redis_address(self.redis_port))
+    }
+
     fn json(&self) -> Value {
         let processes = self.processes.iter().map(|it| (it.name().to_owned(), it.id().into()));
         json!({
@@ -59,6 +66,7 @@ impl DemoInstructions<'_> {
             "config": self.directory.config().path().to_string_lossy(),
             "console": self.console(),
             "redis": ports::redis_address(self.redis_port).to_string(),
+            "url": self.url(),
             "processes": processes.collect::<Map<_, _>>(),
         })
     }
@@ -68,10 +76,7 @@ impl DemoInstructions<'_> {
         let servers = output::counted(config.servers().len(), "server");
         let (console, logs) = (self.console(), shell_word(&self.directory.logs()));
         let file = shell_word(config.path());
-        let port = match self.redis_port {
-            ports::REDIS => String::new(),
-            port => format!(" -p {port}"),
-        };
+        let url = self.url();
         let (server, pid) = (self.processes[0].name(), self.processes[0].id());
         let delay = RESTART_DELAY.as_secs();
         let data = match self.directory.is_kept() {
@@ -86,6 +91,7 @@ impl DemoInstructions<'_> {
             "\
 The demo cluster is ready: {metaservers}, {servers} and a Redis sidecar.
 
+  Redis    {url}
   Console  {console}
   Logs     {logs}
 
@@ -93,13 +99,14 @@ Connect from another terminal:
 
   unset {OVERRIDES}
   export TANDEM_CONFIG={file}
-  tandem put greeting hello
-  redis-cli{port} get greeting
+  export REDIS_URL={url}
+  tandem put greeting hello --namespace {NAME}
+  redis-cli -u $REDIS_URL get greeting
 
 Kill {server} and watch the failover. The demo restarts the server after {delay} s:
 
   kill -9 {pid}
-  tandem get greeting
+  tandem get greeting --namespace {NAME}
   tandem status
 
 {takeover}Press Ctrl-C to stop. {data}

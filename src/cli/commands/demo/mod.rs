@@ -6,6 +6,7 @@
 mod cluster_file;
 mod directory;
 mod instructions;
+mod namespace;
 mod ports;
 mod process;
 mod supervisor;
@@ -30,7 +31,7 @@ pub use self::process::exit_with_demo;
 /// Run a local cluster with a console and a Redis sidecar.
 ///
 /// Creates certificates, starts a metaserver, three servers and the sidecar on 127.0.0.1, and
-/// prints how to connect. A process that is killed is restarted. Ctrl-C stops the cluster and,
+/// prints the URL of a namespace. A process that is killed is restarted. Ctrl-C stops the cluster and,
 /// without --dir, deletes its data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -99,11 +100,13 @@ impl Args {
         directory: &DemoDirectory,
         format: OutputFormat,
     ) -> Result<()> {
+        let password = namespace::prepare(directory.path())?;
         if supervisor.start(directory, self.redis_port)? == Startup::Interrupted {
             return Ok(());
         }
         let processes = supervisor.processes();
-        DemoInstructions { directory, processes, redis_port: self.redis_port }.print(format)?;
+        DemoInstructions { directory, processes, password, redis_port: self.redis_port }
+            .print(format)?;
         supervisor.supervise()?;
         if directory.is_kept() {
             supervisor.stop_gracefully(directory)?;

@@ -59,6 +59,7 @@ impl DemoProcess {
         let output = output.with_context(|| format!("cannot write {}", log.display()))?;
         let mut command = Command::new(executable);
         command.args(arguments.split(' ')).arg("--config").arg(directory.config().path());
+        command.current_dir(directory.path());
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).process_group(0);
         for variable in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
             let is_setting = variable.starts_with("TANDEM_") && !INHERITED.contains(&&*variable);

@@ -3,10 +3,10 @@
 //! Every wait goes through `is_interrupted`, so a signal takes effect in any phase. Dropping the
 //! supervisor kills the remaining processes, which loses nothing: acknowledged writes are on disk.
 
-use std::env;
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{env, fs};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use tandem_os::clock;
@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 
 use super::directory::DemoDirectory;
 use super::process::DemoProcess;
-use super::{cluster_file, ports};
+use super::{cluster_file, namespace, ports};
 use crate::signals::{self, ShutdownSignals};
 
 /// Long enough to see the failure in the console and in `tandem status`.
@@ -91,14 +91,16 @@ impl DemoSupervisor {
         let name = if config.standbys().is_empty() { "metaserver" } else { "metaserver-1" };
         self.add(directory, name, "--role meta")?;
         let arguments = format!("wait --ready --timeout {}s", START_TIMEOUT.as_secs());
-        let mut wait = DemoProcess::start(&self.executable, directory, "wait", &arguments)?;
-        let is_ready = || {
-            let status = wait.status()?;
-            ensure!(status.is_none_or(|it| it.success()), wait.last_output());
-            Ok(status.is_some())
-        };
-        if self.until(is_ready)? == Startup::Interrupted {
+        if self.run(directory, "wait", &arguments)? == Startup::Interrupted {
             return Ok(Startup::Interrupted);
+        }
+        let declaration = directory.path().join(namespace::DECLARATION);
+        if declaration.exists() {
+            let arguments = format!("namespace apply {}", namespace::DECLARATION);
+            if self.run(directory, "namespace", &arguments)? == Startup::Interrupted {
+                return Ok(Startup::Interrupted);
+            }
+            fs::remove_file(declaration)?;
         }
         self.add(directory, SIDECAR, &format!("--resp {redis_port} --resp-flush"))?;
         let deadline = clock::now() + Span::from(START_TIMEOUT);
@@ -144,6 +146,16 @@ impl DemoSupervisor {
             }
         }
         Ok(())
+    }
+
+    /// Runs a command of the startup, which must succeed.
+    fn run(&mut self, directory: &DemoDirectory, name: &str, arguments: &str) -> Result<Startup> {
+        let mut command = DemoProcess::start(&self.executable, directory, name, arguments)?;
+        self.until(|| {
+            let status = command.status()?;
+            ensure!(status.is_none_or(|it| it.success()), command.last_output());
+            Ok(status.is_some())
+        })
     }
 
     fn add(&mut self, directory: &DemoDirectory, name: &str, arguments: &str) -> Result<()> {

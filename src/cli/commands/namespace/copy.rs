@@ -41,13 +41,18 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let CommandContext { client, credentials, timeout, .. } = context;
         let find = |name| namespaces::keyspace(client, credentials, name, *timeout);
-        let (source, keyspace) = (find(&self.from)?, find(&self.name)?);
+        let ((source, source_databases), (keyspace, databases)) =
+            (find(&self.from)?, find(&self.name)?);
+        if let Some(number) = self.database.filter(|number| *number >= source_databases) {
+            return Err(CommandError::usage(format!("{} has no database {number}", self.from)));
+        }
         let from = self.database.and_then(|number| source.numbered(number));
         let to = self.to_database.or(self.database).and_then(|number| keyspace.numbered(number));
         if source == keyspace && from == to {
             return Err(CommandError::usage("--from names the target itself".to_owned()));
         }
-        let target = BackupContext { keyspace, ..context.for_backup() };
+        let target = BackupContext { keyspace, databases, ..context.for_backup() };
+        target.require_databases(to.map_or(source_databases, |to| to.index() + 1))?;
         if !self.over && target.count_keys(to)? > 0 {
             let message =
                 "the target already has keys; add --over to overwrite those that are copied";

@@ -51,11 +51,8 @@ impl ClientTask for ShowArgs {
         let found = overview.namespaces.iter().find(|it| it.name == self.name);
         let found = found.ok_or_else(|| namespaces::unknown(&self.name))?;
         let mut text = status::namespaces::table(&overview, [found].into_iter());
-        text += if found.options.may_flush {
-            "FLUSHDB and FLUSHALL: on"
-        } else {
-            "FLUSHDB and FLUSHALL: off"
-        };
+        let flush = if found.options.may_flush { "on" } else { "off" };
+        text += &format!("databases: {}\nFLUSHDB and FLUSHALL: {flush}", found.options.databases);
         if passwords > 1 {
             text += "\nThe previous password is still valid; see `rotate-password --retire`.";
         }

@@ -1,13 +1,16 @@
 //! `tandem namespace`: manages the namespaces, each of which is a Redis server of its own.
 
+mod apply;
 mod copy;
 mod create;
 mod delete;
 mod list;
 mod options;
 mod password;
+mod reshard;
 mod set;
 
+pub use self::password::NewPassword;
 use crate::command::CommandEntry;
 
 /// Create and manage namespaces.
@@ -30,7 +33,9 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<list::Args>("list"),
     CommandEntry::command::<list::ShowArgs>("show"),
     CommandEntry::command::<set::Args>("set"),
+    CommandEntry::command::<apply::Args>("apply"),
     CommandEntry::command::<password::Args>("rotate-password"),
     CommandEntry::command::<copy::Args>("copy"),
+    CommandEntry::command::<reshard::Args>("reshard"),
     CommandEntry::command::<delete::Args>("delete"),
 ];

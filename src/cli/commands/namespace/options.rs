@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use tandem_protocol::database::{Database, DatabaseNumber};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use tandem_protocol::database::DatabaseNumber;
 use tandem_protocol::settings::{Namespace, NamespaceOptions};
 
 #[derive(Debug, clap::Args)]
@@ -12,13 +12,17 @@ pub struct OptionArgs {
     /// [default: none at creation, otherwise unchanged]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     size: Option<SizeLimit>,
+    /// Number of databases, up to 255. It cannot be lowered [default: 16 at creation, otherwise
+    /// unchanged]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
+    databases: Option<u8>,
+
     /// Databases whose keys are evicted at the limit, such as 1,2, or `none` [default: none at
     /// creation, otherwise unchanged]
     #[arg(long, value_name = "LIST", value_parser = databases)]
     cache_databases: Option<BTreeSet<u8>>,
     /// Allow FLUSHDB and FLUSHALL [default: on at creation, otherwise unchanged]
-    #[arg(long, value_name = "SWITCH")]
-    #[arg(value_parser = PossibleValuesParser::new(["on", "off"]).map(|it| it == "on"))]
+    #[arg(long, value_name = "SWITCH", value_parser = switch())]
     flush: Option<bool>,
 }
 
@@ -27,16 +31,25 @@ struct SizeLimit(Option<u64>);
 
 impl OptionArgs {
     pub fn is_empty(&self) -> bool {
-        self.size.is_none() && self.cache_databases.is_none() && self.flush.is_none()
+        self.size.is_none()
+            && self.databases.is_none()
+            && self.cache_databases.is_none()
+            && self.flush.is_none()
     }
 
     pub fn applied_to(&self, options: NamespaceOptions) -> NamespaceOptions {
         NamespaceOptions {
             bytes_max: self.size.map_or(options.bytes_max, |size| size.0),
+            databases: self.databases.unwrap_or(options.databases),
             cache_databases: self.cache_databases.clone().unwrap_or(options.cache_databases),
             may_flush: self.flush.unwrap_or(options.may_flush),
+            ..options
         }
     }
+}
+
+pub fn switch() -> impl TypedValueParser<Value = bool> {
+    PossibleValuesParser::new(["on", "off"]).map(|word| word == "on")
 }
 
 pub fn name(text: &str) -> Result<String, String> {
@@ -45,7 +58,7 @@ pub fn name(text: &str) -> Result<String, String> {
 
 pub fn database(text: &str) -> Result<u8, String> {
     let number = text.trim().parse().ok().filter(|it| DatabaseNumber::new(*it).is_some());
-    number.ok_or_else(|| format!("expected a database from 0 to {}", Database::COUNT - 1))
+    number.ok_or_else(|| format!("expected a database from 0 to {}", DatabaseNumber::COUNT_MAX - 1))
 }
 
 fn databases(text: &str) -> Result<BTreeSet<u8>, String> {
@@ -60,7 +73,7 @@ fn databases(text: &str) -> Result<BTreeSet<u8>, String> {
 fn size(text: &str) -> Result<SizeLimit, &'static str> {
     match text.trim() {
         "none" | "0" => Ok(SizeLimit(None)),
-        text => tandem_config::bytes_of(text)
+        text => tandem_config::redis_bytes_of(text)
             .map(|bytes| SizeLimit(Some(bytes).filter(|bytes| *bytes > 0)))
             .ok_or("expected a size with a unit, such as 512MiB or 20GiB, or `none`"),
     }

@@ -15,6 +15,9 @@ use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::{namespaces, status};
 
+/// With letters and digits, that is 128 bits.
+const RANDOM_CHARACTERS_MIN: usize = 22;
+
 const DEFAULT_ADDRESS: &str = "127.0.0.1:6379";
 
 /// The password is printed even if the metaserver has just failed.
@@ -67,7 +70,7 @@ impl ClientTask for Args {
 }
 
 pub struct NewPassword {
-    text: String,
+    pub text: String,
     pub hash: PasswordHash,
 }
 
@@ -81,12 +84,21 @@ pub fn random<const BYTES: usize>() -> Result<[u8; BYTES], CommandError> {
 impl NewPassword {
     pub fn generate() -> Result<NewPassword, CommandError> {
         let text = format!("{}{:032x}", NamespacePassword::PREFIX, u128::from_le_bytes(random()?));
-        let password = NamespacePassword::new(text.as_bytes()).expect("it has the prefix");
-        Ok(NewPassword { hash: hash_password(&password), text })
+        Ok(NewPassword::chosen(&text).expect("it has the prefix and 32 digits"))
+    }
+
+    /// Returns `None` unless the text can be a random password that needs no escaping in a URL. The
+    /// hash has no salt, so a weak password could be recovered from a backup.
+    pub fn chosen(text: &str) -> Option<NewPassword> {
+        let random = text.strip_prefix(NamespacePassword::PREFIX)?;
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
+        let password = NamespacePassword::new(text.as_bytes())?;
+        (random.len() >= RANDOM_CHARACTERS_MIN && random.chars().all(is_plain))
+            .then(|| NewPassword { hash: hash_password(&password), text: text.to_owned() })
     }
 
     /// The URL has the address of the sidecars that listen on loopback, if they agree.
-    pub fn print(&self, context: &CommandContext, name: &str) -> Result<Exit, CommandError> {
+    pub fn url(&self, context: &CommandContext, name: &str) -> String {
         let sidecars = block_on(status::fetch(context, STATUS_TIMEOUT)).map(|it| it.sidecars);
         let running = sidecars.unwrap_or_default().into_iter().filter(|it| !it.is_silent);
         let addresses = running.filter_map(|it| it.report.address.parse::<SocketAddr>().ok());
@@ -94,7 +106,11 @@ impl NewPassword {
         local.dedup();
         let address =
             if let [only] = local[..] { only.to_string() } else { DEFAULT_ADDRESS.to_owned() };
-        let url = format!("redis://{name}:{}@{address}", self.text);
+        format!("redis://{name}:{}@{address}", self.text)
+    }
+
+    pub fn print(&self, context: &CommandContext, name: &str) -> Result<Exit, CommandError> {
+        let url = self.url(context, name);
         context.succeed(|| json!({ "name": name, "password": self.text, "url": url }), &url)
     }
 }

@@ -28,7 +28,8 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         if self.options.is_empty() {
-            let message = "nothing to change; add --size, --cache-databases or --flush";
+            let message =
+                "nothing to change; add --size, --databases, --cache-databases or --flush";
             return Err(CommandError::usage(message.to_owned()));
         }
         namespaces::update(context, &self.name, |namespace| {

@@ -411,8 +411,11 @@ impl BufferedKey {
         limits: CollectionLimits,
     ) -> Result<FinishedOperation, StepError> {
         let steps = self.ended.len() + self.replay.as_ref().map_or(0, |it| it.steps.len());
-        let unused_id =
-            CollectionId { loss_epoch: LOCAL_COLLECTIONS, op: steps as u64, sequence: 0 };
+        let unused_id = CollectionId {
+            loss_epoch: LOCAL_COLLECTIONS,
+            op: steps as u64,
+            ..CollectionId::default()
+        };
         let context = ExecutionContext { pages: self, unused_id, limits };
         let mut execution = start_operation(self, operation)?;
         loop {

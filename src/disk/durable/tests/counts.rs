@@ -113,7 +113,8 @@ fn count(engine: &mut DurableEngine) -> KeyCounts {
 fn the_counts_of_namespaces_survive_a_restart() {
     let directory = tempdir().expect("a temporary directory");
     let prefix = NamespacePrefix::new(NamespaceId([1; 6]), Some(SET));
-    let in_namespace = Keyspace::Namespace(prefix).databases().map(|it| it.key(&Key::from("a")));
+    let in_namespace =
+        Database::ALL.map(|it| Keyspace::Namespace(prefix).qualify(&it.key(&Key::from("a"))));
     let mut keys = vec![Key::from("a"), in_namespace[0].clone(), in_namespace[15].clone()];
     let mut found = open_on_disk(directory.path());
     keys.iter().for_each(|key| write(&mut found.engine, key.clone(), true));

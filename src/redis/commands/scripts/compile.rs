@@ -5,16 +5,16 @@
 //! colliding hashes. Long scripts are therefore compiled on a thread that can be abandoned.
 
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::thread::{Builder, JoinHandle};
+use std::thread::Builder;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
-use parking_lot::Mutex;
 use tandem_os::clock::ThreadClock;
 
 use super::limits::ScriptLimits;
+use super::share::ScriptShare;
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
 
@@ -33,9 +33,6 @@ const HEAP_BYTES_MAX: usize = 64 << 20;
 
 /// How often the processor time of the compiler's thread is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The thread that exceeded the time limit last. No other is started while it runs.
-static ABANDONED: Mutex<Option<JoinHandle<()>>> = Mutex::new(None);
 
 /// A compiled script.
 #[derive(Debug, PartialEq)]
@@ -58,10 +55,13 @@ pub enum DeclaredWriteMode {
 }
 
 /// Compiles a library, after its `#!lua name=...` line. Only a thread that may block calls this.
-pub fn compile_library(code: &[u8], is_executor: bool) -> Result<CompiledScript, RespReply> {
+pub fn compile_library(
+    code: &[u8],
+    share: Option<&ScriptShare>,
+) -> Result<CompiledScript, RespReply> {
     let source = Bytes::copy_from_slice(code);
     let body = source.slice(code.iter().position(|it| *it == b'\n').unwrap_or(code.len())..);
-    let bytecode = compile_body(body, LIBRARY_CHUNK_NAME, is_executor)
+    let bytecode = compile_body(body, LIBRARY_CHUNK_NAME, share)
         .map_err(|cause| RespReply::error(format!("ERR Error compiling function: {cause}")))?;
     let writes = DeclaredWriteMode::Possible;
     Ok(CompiledScript { digest: digest(code), source, bytecode, writes, is_library: true })
@@ -73,7 +73,7 @@ pub fn digest(source: &[u8]) -> String {
 }
 
 /// Compiles a script, or returns the error reply.
-pub fn compile(source: &[u8], is_executor: bool) -> Result<CompiledScript, RespReply> {
+pub fn compile(source: &[u8], share: Option<&ScriptShare>) -> Result<CompiledScript, RespReply> {
     // A slice of the request would keep the whole request in the cache.
     let source = Bytes::copy_from_slice(source);
     let (writes, body) = if source.starts_with(b"#!") {
@@ -84,7 +84,7 @@ pub fn compile(source: &[u8], is_executor: bool) -> Result<CompiledScript, RespR
     } else {
         (DeclaredWriteMode::Undeclared, source.clone())
     };
-    let bytecode = compile_body(body, CHUNK_NAME, is_executor).map_err(|cause| {
+    let bytecode = compile_body(body, CHUNK_NAME, share).map_err(|cause| {
         RespReply::error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
     Ok(CompiledScript { digest: digest(&source), source, bytecode, writes, is_library: false })
@@ -117,16 +117,20 @@ fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
     Ok(writes)
 }
 
-fn compile_body(body: Bytes, name: &'static str, is_executor: bool) -> Result<Vec<u8>, String> {
+fn compile_body(
+    body: Bytes,
+    name: &'static str,
+    share: Option<&ScriptShare>,
+) -> Result<Vec<u8>, String> {
     // An executor needs no thread, because its server kills it if compiling takes too long.
-    if is_executor || body.len() <= INLINE_BYTES_MAX {
+    let Some(share) = share.filter(|_| body.len() > INLINE_BYTES_MAX) else {
         return bytecode(&body, name);
-    }
+    };
     let args = body.split(|it| !it.is_ascii_alphabetic() && *it != b'_');
     if args.filter(|it| matches!(*it, b"and" | b"or" | b"elseif" | b"break")).count() > JUMPS_MAX {
         return Err(format!("over {JUMPS_MAX} uses of 'and', 'or', 'elseif' and 'break'"));
     }
-    if let Some(thread) = ABANDONED.lock().as_ref()
+    if let Some(thread) = share.abandoned_compiler.lock().as_ref()
         && !thread.is_finished()
     {
         return Err("the compiler is still busy with another long script; retry later".into());
@@ -149,7 +153,7 @@ fn compile_body(body: Bytes, name: &'static str, is_executor: bool) -> Result<Ve
             result => return result.map_err(|_| failed())?,
         }
     }
-    *ABANDONED.lock() = Some(thread);
+    *share.abandoned_compiler.lock() = Some(thread);
     Err(format!(
         "compiling took too long (over {} ms of CPU time; --resp-script-time)",
         time_max.as_millis()

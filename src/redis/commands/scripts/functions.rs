@@ -9,6 +9,7 @@ use tandem_rdb::functions as stored;
 
 use super::kill::RunningScripts;
 use super::library::{Function, Library, LibraryLoader, library_name};
+use crate::commands::databases::CommandScope;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::commands::{
@@ -43,6 +44,7 @@ const HELP: &[&str] = &[
 pub struct FunctionProcedure {
     /// Empty until the command is bound to its user.
     pub key: Bytes,
+    pub scope: CommandScope,
     pub action: FunctionAction,
     /// Each shard of a source replicates its own copy of a change, so a repetition is no error.
     pub is_replicated: bool,
@@ -102,7 +104,12 @@ pub(super) fn parse(args: &[Bytes], running: &RunningScripts) -> ParseResult {
         }
         _ => return Err(error(&format!("unknown subcommand '{name}'. Try FUNCTION HELP."))),
     };
-    let procedure = FunctionProcedure { key: Bytes::new(), action, is_replicated: false };
+    let procedure = FunctionProcedure {
+        key: Bytes::new(),
+        scope: CommandScope::default(),
+        action,
+        is_replicated: false,
+    };
     Ok(ParsedCommand::Atomic(AtomicCommand::Function(procedure)))
 }
 
@@ -143,6 +150,10 @@ impl FunctionProcedure {
             stored::decode(&value)
                 .ok_or_else(|| error("the stored functions are invalid; use FUNCTION FLUSH"))
         };
+        let libraries = || {
+            let share = &self.scope.user.scripts.share;
+            read()?.iter().map(|code| load(code, share)).collect::<Result<Vec<_>, _>>()
+        };
         let (codes, reply) = match &self.action {
             FunctionAction::Load { code, replaces } => {
                 let codes = self.add(read()?, std::slice::from_ref(code), *replaces, load)?;
@@ -169,13 +180,13 @@ impl FunctionProcedure {
                     let name = library.name.to_ascii_lowercase();
                     pattern.as_ref().is_none_or(|it| glob::matches(&it.to_ascii_lowercase(), &name))
                 };
-                let libraries = read()?.iter().map(load).collect::<Result<Vec<_>, _>>()?;
+                let libraries = libraries()?;
                 let listed = libraries.into_iter().filter(matches);
                 return Ok(RespReply::array(listed.map(|it| describe(it, *has_code))));
             }
             FunctionAction::Dump => return Ok(RespReply::Bulk(stored::to_payload(&value))),
             FunctionAction::Stats => {
-                return Ok(stats(&read()?.iter().map(load).collect::<Result<Vec<_>, _>>()?));
+                return Ok(stats(&libraries()?));
             }
         };
         match stored::encode(&codes) {
@@ -214,7 +225,7 @@ impl FunctionProcedure {
         }
         let mut names = BTreeSet::new();
         for code in &codes {
-            for Function { name, .. } in load(code)?.functions {
+            for Function { name, .. } in load(code, &self.scope.user.scripts.share)?.functions {
                 if !names.insert(name.to_ascii_lowercase()) {
                     return Err(error(&format!("Function {} already exists", quoted(&name))));
                 }

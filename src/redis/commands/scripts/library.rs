@@ -11,6 +11,7 @@ use tandem_protocol::time::{Span, Time};
 
 use super::SOURCE_BYTES_MAX;
 use super::compile::{CompiledScript, DeclaredWriteMode};
+use super::share::ScriptShare;
 use crate::commands::quoted;
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
@@ -19,7 +20,7 @@ use crate::resp::reply::RespReply;
 const COPY_AGE_MAX: Span = Span::from_millis(1_000);
 
 /// Compiles a library, and runs it to learn its functions.
-pub type LibraryLoader = fn(&Bytes) -> Result<Library, RespReply>;
+pub type LibraryLoader = fn(&Bytes, &ScriptShare) -> Result<Library, RespReply>;
 
 #[derive(Clone, Debug)]
 pub struct Library {

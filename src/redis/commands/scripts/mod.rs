@@ -6,6 +6,7 @@ pub mod functions;
 pub mod kill;
 pub mod library;
 pub mod limits;
+pub mod share;
 
 use std::sync::Arc;
 
@@ -28,6 +29,7 @@ use cache::{CachedScriptOrigin, ScriptCache};
 use compile::{CompiledScript, DeclaredWriteMode, compile};
 use kill::{KillFlag, RunningScripts};
 use library::FunctionCache;
+use share::ScriptShare;
 
 pub const COMMANDS: &[CommandSpec] = &[
     runs_script(write("eval", -3, NO_KEYS, needs_user)),
@@ -80,6 +82,7 @@ pub struct UserScripts {
     cache: Mutex<ScriptCache>,
     pub functions: FunctionCache,
     pub running: RunningScripts,
+    pub share: Arc<ScriptShare>,
 }
 
 /// A compiled script with its keys and arguments.
@@ -174,7 +177,7 @@ impl UserScripts {
             None => {
                 // Compiling can take long, so the cache is unlocked, and another thread may be
                 // faster.
-                let program = Arc::new(compile(source, false)?);
+                let program = Arc::new(compile(source, Some(&self.share))?);
                 let mut cache = self.cache.lock();
                 cache.get(&digest, origin).unwrap_or_else(|| {
                     cache.insert(&digest, program.clone(), origin);

@@ -51,7 +51,9 @@ pub fn run<'a>(
                 random(runner, database).await?.map_or(RespReply::Null, RespReply::Bulk)
             }
             KeyspaceCommand::DeleteDatabase => delete(runner, &[database]).await?,
-            KeyspaceCommand::DeleteAll => delete(runner, &database.keyspace().databases()).await?,
+            KeyspaceCommand::DeleteAll => {
+                delete(runner, &runner.cluster.user().databases()).await?
+            }
         };
         Ok(runner.cluster.limit_reply(reply))
     })

@@ -260,6 +260,7 @@ fn program(
         transaction_bytes_max: cluster.options.transaction_bytes_max,
         script_time_max: cluster.options.script_time_max,
         script_bytes_max: cluster.options.script_bytes_max,
+        databases: cluster.user().database_count(),
     }
 }
 

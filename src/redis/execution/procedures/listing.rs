@@ -85,7 +85,7 @@ pub async fn run(
             .map_or(RespReply::Null, RespReply::Bulk),
         KeyspaceCommand::DeleteDatabase => delete(runner, transaction, &[database]).await?,
         KeyspaceCommand::DeleteAll => {
-            delete(runner, transaction, &database.keyspace().databases()).await?
+            delete(runner, transaction, &runner.cluster.user().databases()).await?
         }
     })
 }

@@ -38,6 +38,7 @@ use super::accept::PeerReader;
 use super::failures::DialFailures;
 use super::process_report::ProcessReporter;
 use super::unreachable;
+use crate::data::eviction;
 use crate::mutex::lock;
 
 /// The bounds of the exponential backoff between attempts.
@@ -399,6 +400,9 @@ impl FrameHandler for MetaserverMessageReader {
             }
             ToServer::OverQuota(entries) => self.context.access.set_over_quota(entries),
             ToServer::FullNamespaces(full) => self.context.access.set_full_namespaces(full),
+            ToServer::NamespaceExcess(excess) => {
+                eviction::on_excess(&self.driver, &self.context.access.current(), excess);
+            }
             ToServer::Replicas(replicas) => {
                 self.context.replicas.store(replicas.into(), Ordering::Relaxed);
             }

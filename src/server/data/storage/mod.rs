@@ -11,7 +11,7 @@
 //! ```
 
 pub mod engine;
-mod namespace_usage;
+pub mod namespace_usage;
 pub mod opening;
 mod pool;
 pub mod reclaim;

@@ -102,7 +102,11 @@ impl NamespaceUsage {
             let is_cache = namespace.options.cache_databases.contains(&database.index());
             let cache_bytes = if is_cache { bytes.evictable } else { 0 };
             let sum = sizes.entry(prefix).or_default();
-            *sum = sum.plus(NamespaceSize { bytes: bytes.all, cache_bytes });
+            *sum = sum.plus(NamespaceSize {
+                bytes: bytes.all,
+                cache_bytes,
+                ..NamespaceSize::default()
+            });
         }
         sizes
     }

@@ -219,7 +219,7 @@ mod tests {
         let (mut usage, mut stored) = (WorkerQuotaUsage::default(), BTreeMap::new());
         let prefixes = ["", "1", "12", "3"].map(Key::from);
         let namespace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), None));
-        let database = namespace.databases()[3];
+        let database = namespace.databases(4)[3];
         usage.namespaces = Some(NamespaceUsage::default());
         usage.count(prefixes.clone().into());
         for op in (1..24_000).map(Op) {

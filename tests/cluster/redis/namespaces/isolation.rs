@@ -2,18 +2,20 @@
 //! Method: as for two users, with all keyspaces in one key set. The servers' checks are tested with
 //! a client that names stored keys.
 
-use redis_protocol::resp2::types::OwnedFrame::{Error, Integer};
+use std::io::Read as _;
+
+use redis_protocol::resp2::types::OwnedFrame::{Error, Integer, Null};
 use tandem::client::{ErrorKind, block_on};
 use tandem_protocol::keyspace::Keyspace;
-use tandem_protocol::message::{Command, NamespaceAnswer, NamespaceRequest};
+use tandem_protocol::message::{Command, NamespaceAnswer, NamespaceRequest, Reply};
 use tandem_protocol::system::{NotificationKind, SYSTEM_END};
 use tandem_protocol::types::{Key, KeySet};
 
 use super::super::users::{KEYS, VIEW, printed, run_every_command};
 use super::super::{TIMEOUT, start_sidecar, text, texts};
-use super::{create, log_in};
-use crate::cluster::harness::client;
+use super::{create, log_in, until_shown};
 use crate::cluster::harness::sidecar::{Redis, ok};
+use crate::cluster::harness::{client, path_text};
 
 fn assert_isolated(attacker: &dyn Fn() -> Redis, victim: &dyn Fn() -> Redis) {
     let mut spies =
@@ -126,7 +128,7 @@ fn servers_refuse_an_unrestricted_client_that_lacks_the_password() {
     for command in [
         Command::Get { key: key.clone() },
         Command::Delete { key: key.clone() },
-        Command::Count { set, database: Some(keyspace.databases()[0]) },
+        Command::Count { set, database: Some(keyspace.first_database()) },
         watch(key.clone()),
         watch(NotificationKind::AllEvents.row_key(keyspace.prefix())),
     ] {
@@ -140,6 +142,71 @@ fn servers_refuse_an_unrestricted_client_that_lacks_the_password() {
         assert!(!matches!(found, Ok(Some(_))), "{found:?}");
     }
     assert_eq!(block_on(client(&cluster).session().count_keys()).ok(), Some(0));
-    let snapshot = sidecar.connect().ask_text(&["SYNC"]);
-    assert!(snapshot.contains("only an administrator"), "{snapshot}");
+}
+
+#[test]
+fn a_clients_snapshot_has_no_row_or_page_of_another_keyspace() {
+    let (cluster, sidecar) = start_sidecar(2, &[]);
+    let passwords = ["shop", "blog --sharded"].map(|arguments| create(&cluster, arguments));
+    let connect = |index: usize| {
+        passwords.get(index).map_or_else(|| sidecar.connect(), |it| log_in(&sidecar, it))
+    };
+    let owners = ["of-shop", "of-blog", "of-nobody"];
+    let fill = "for i = 1, 9000 do redis.call('rpush', ARGV[1], ARGV[1] .. i) end \
+                for i = 1, 9000 do redis.call('set', ARGV[1] .. i, i, 'ex', 9000) end";
+    for (index, owner) in owners.iter().enumerate() {
+        assert_eq!(connect(index).ask(&["EVAL", fill, "0", owner]), Null);
+    }
+
+    let file = cluster.directory().join("sync.rdb");
+    for (index, owner) in owners.iter().enumerate() {
+        let (mut replica, mut received) = (connect(index), Vec::new());
+        replica.send(&["SYNC"]);
+        replica.stream().read_to_end(&mut received).expect("the sidecar closes the connection");
+        let start = received.windows(5).position(|bytes| bytes == b"REDIS").expect("an RDB file");
+        std::fs::write(&file, &received[start..]).expect("the directory is writable");
+        let mut copy = log_in(&sidecar, &create(&cluster, owner));
+        cluster.run_ok("ops", &["import", path_text(&file), "--namespace", owner]);
+        let counts = copy.pipeline(&["DBSIZE", &format!("LLEN {owner}")]);
+        assert_eq!(counts, [Integer(9_001), Integer(9_000)], "{owner}");
+    }
+
+    // The rows themselves are filtered by the servers, and not by the sidecar.
+    let app = tandem::client::Client::builder(cluster.config(), "app").and_then(|it| it.connect());
+    let (session, mut text) = (app.expect("it is listed").session(), String::new());
+    for set in [0, 1].map(KeySet) {
+        let mut after = None;
+        loop {
+            let (items_max, bytes_max) = (500, 1 << 20);
+            let scan = Command::ScanRows { set, after, items_max, bytes_max, may_skip: true };
+            let page = block_on(session.engine().execute(scan)).expect("a page");
+            text += &format!("{page:?}");
+            after = match page {
+                Reply::Skipped { through, .. } => Some(through),
+                Reply::Rows { mut rows, more: true, .. } => rows.pop().map(|row| row.key),
+                _ => break,
+            };
+        }
+    }
+    assert_eq!(owners.map(|owner| text.contains(owner)), [false, false, true]);
+}
+
+#[test]
+fn the_scripts_of_a_namespace_leave_memory_for_those_of_another() {
+    let (cluster, sidecar) = start_sidecar(1, &["--resp-script-memory", "128MiB"]);
+    let [shop, blog] = ["shop", "blog"].map(|name| create(&cluster, name));
+    let allocate = "local all = {} for i = 1, 80 do all[i] = string.rep(i, 500000) end";
+    let (endless, mut hogs) = (format!("{allocate} while true do end"), Vec::new());
+    for _ in 0..3 {
+        let mut hog = log_in(&sidecar, &blog);
+        hog.send(&["EVAL", &endless, "0"]);
+        hogs.push(hog);
+    }
+    until_shown(&cluster, "blog", |shown| shown["errors_per_minute"] != 0);
+    assert_eq!(log_in(&sidecar, &shop).ask(&["EVAL", allocate, "0"]), Null);
+
+    let mut operator = log_in(&sidecar, &blog);
+    while operator.ask(&["SCRIPT", "KILL"]) == ok() {}
+    let errors = Vec::from_iter(hogs.iter_mut().map(|hog| printed(&hog.receive())));
+    assert!(errors.iter().any(|error| error.contains("scripts of its namespace")), "{errors:?}");
 }

@@ -2,7 +2,9 @@
 //! Method: `tandem namespace`, and connections with the URL that it prints.
 
 mod isolation;
+mod management;
 mod order;
+mod sentinel;
 mod tools;
 
 use std::io::Read;
@@ -171,6 +173,10 @@ fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
         assert_eq!(redis.ask(&["EVAL", script, "0", count]), Null);
     };
     assert_eq!(redis.ask(&["CONFIG", "GET", "maxmemory"]), texts(&["maxmemory", "1048576"]));
+    for name in ["first", "second"] {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+        assert_eq!(redis.ask(&["FUNCTION", "LOAD", &code]), text(name));
+    }
     fill(&mut redis, "50");
     assert_eq!([redis.ask(&["SELECT", "2"]), other.ask(&["SELECT", "2"])], [ok(), ok()]);
     fill(&mut other, "300");
@@ -186,8 +192,37 @@ fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
     assert_eq!(other.pipeline(&["SET more x", "DBSIZE"]), [ok(), Integer(301)]);
     assert_eq!(sidecar.connect().ask(&["SET", "more", "x"]), ok());
     assert!(admin(&cluster, "status").contains("FULL: shop"));
+    assert_eq!(redis.ask(&["FUNCTION", "DELETE", "first"]), ok());
     assert_eq!(redis.ask(&["FLUSHDB"]), ok());
     redis.until_ok("SET more x");
+}
+
+#[test]
+fn a_sharded_cache_of_large_keys_fills_its_size_and_counts_its_own_removals() {
+    let (cluster, sidecar) = start_sidecar(32, &[]);
+    let cache = create(&cluster, "cache --sharded --size 8mb --cache-databases 0");
+    let mut redis = log_in(&sidecar, &cache);
+    let value = "x".repeat(200_000);
+    let mut fill = |keys: std::ops::Range<u32>| {
+        keys.for_each(|key| assert_eq!(redis.ask(&["SET", &key.to_string(), &value]), ok()));
+    };
+    let bytes = |shown: &Value| shown["bytes"].as_u64().unwrap_or(0);
+    // Two keys exceed an equal share of a key set.
+    fill(0..40);
+    until_shown(&cluster, "cache", |shown| bytes(shown) > 8_000_000);
+    assert_eq!(show(&cluster, "cache")["evicted_keys"], 0);
+    fill(40..50);
+    until_shown(&cluster, "cache", |shown| shown["evicted_keys"] != 0 && bytes(shown) <= 8 << 20);
+
+    assert_eq!(redis.pipeline(&["SELECT 1", "SET brief 1 PX 1"]), [ok(), ok()]);
+    wait::until("the counters in INFO", TIMEOUT, || {
+        let info = redis.ask_text(&["INFO", "stats"]);
+        let has_counted = info.contains("expired_keys:1\r") && !info.contains("evicted_keys:0");
+        if has_counted { Ok(()) } else { Err(info) }
+    });
+    assert!(redis.ask_text(&["INFO"]).contains("total_connections_received:1\r"));
+    let other = log_in(&sidecar, &create(&cluster, "other")).ask_text(&["INFO"]);
+    assert!(other.contains("expired_keys:0") && other.contains("evicted_keys:0"), "{other}");
 }
 
 #[test]

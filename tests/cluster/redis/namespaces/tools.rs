@@ -18,7 +18,7 @@ use crate::cluster::harness::{path_text, wait};
 
 const LARGE: &str = "for i = 1, 5000 do redis.call('rpush', 'large', ARGV[1] .. i) end";
 
-fn fill(redis: &mut Redis, owner: &str) {
+pub(super) fn fill(redis: &mut Redis, owner: &str) {
     let library =
         format!("#!lua name=own\nredis.register_function('who', function() return '{owner}' end)");
     assert_eq!(redis.ask(&["FUNCTION", "LOAD", &library]), text("own"));
@@ -35,7 +35,7 @@ fn fill(redis: &mut Redis, owner: &str) {
     );
 }
 
-fn content(redis: &mut Redis) -> Vec<OwnedFrame> {
+pub(super) fn content(redis: &mut Redis) -> Vec<OwnedFrame> {
     let dumps = KEYS.map(|(name, _)| format!("DUMP {name}"));
     let dumps = dumps.each_ref().map(String::as_str);
     let others =

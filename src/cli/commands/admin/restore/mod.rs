@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use tandem_backup::BackupError;
 use tandem_backup::namespaces::{SHARED_NAME, SavedNamespace};
 use tandem_backup::restore::{Restore, RestoreOptions, RestoreTime};
-use tandem_protocol::database::Database;
+use tandem_protocol::database::DatabaseNumber;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
@@ -36,10 +37,10 @@ pub struct Args {
     /// Restore only keys that start with PREFIX. May be repeated [default: all keys]
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<OsString>,
-    /// Restore only keys of the Redis database N, from 1 to 15, and apply each --prefix within
+    /// Restore only keys of the Redis database N, which is not 0, and apply each --prefix within
     /// it [default: all databases, or database 0 with --prefix]
     #[arg(long, value_name = "N", value_parser = database)]
-    database: Option<Database>,
+    database: Option<DatabaseNumber>,
     /// With --namespace: restore the keys of this namespace of the backup; `default` is the shared
     /// keyspace [default: the one with the same name]
     #[arg(long, value_name = "NAME")]
@@ -102,9 +103,11 @@ fn rate(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "expected a size such as 500KiB or 100MiB".to_owned())
 }
 
-fn database(text: &str) -> Result<Database, &'static str> {
-    let database = text.parse::<u8>().ok().and_then(Database::new);
-    database.filter(|it| *it != Database::DEFAULT).ok_or("expected a number from 1 to 15")
+fn database(text: &str) -> Result<DatabaseNumber, &'static str> {
+    let number = text.parse::<u8>().ok().filter(|number| *number > 0);
+    number
+        .and_then(DatabaseNumber::new)
+        .ok_or("expected a number from 1 to 15, or more in a namespace")
 }
 
 impl CliCommand for Args {
@@ -127,10 +130,13 @@ impl CliCommand for Args {
         let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
         let mut prefixes: Vec<Key> = prefixes.collect::<Result<_, _>>()?;
         if let Some(database) = database {
+            if is_shared && Keyspace::Shared.numbered(database.get()).is_none() {
+                return Err("--database expects a number from 1 to 15".to_owned());
+            }
             if prefixes.is_empty() {
                 prefixes.push(Key::new());
             }
-            prefixes = prefixes.iter().map(|prefix| database.key_prefix(prefix)).collect();
+            prefixes = prefixes.iter().map(|prefix| database.key(prefix)).collect();
         }
         let over_ttl = over_ttl || replaces;
         let over = over || over_ttl;
@@ -159,6 +165,8 @@ impl ClientTask for RestoreOptions {
         let backup_context = context.for_backup();
         let create = |SavedNamespace { prefix, namespace, .. }: &SavedNamespace| {
             let is_sharded = prefix.key_set().is_none();
+            let mut namespace = namespace.clone();
+            namespace.options.is_offline = false;
             namespaces::create(context, prefix.id(), is_sharded, namespace.clone()).map_err(
                 |error| {
                     let (name, cause) = (&namespace.name, error.message);

@@ -20,6 +20,7 @@ use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
+use tandem_protocol::keyspace::shown_name;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::row::{Expiration, ValueKind};
 use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
@@ -147,7 +148,7 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
             let collection = CollectionView { kind: row.kind, header: row.value, pages };
             // A damaged collection must not keep the other keys from being saved.
             if let Err(error) = collection.digest() {
-                let key = text::in_quotes(&row.key);
+                let key = text::in_quotes(shown_name(&row.key));
                 print_stderr(format_args!("tandem: omitted the {} {key}: it {error}", row.kind));
                 (keys, exit) = (keys - 1, Exit::Refused);
                 return Ok(());

@@ -4,15 +4,20 @@ use super::*;
 use crate::keyspace::{NamespaceId, NamespacePrefix};
 use crate::row::FormatVersion;
 use crate::settings::{
-    Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces, PasswordHash,
-    SettingsError, VersionedSettings,
+    ConfigParameters, Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces,
+    PasswordHash, SettingsError, VersionedSettings,
 };
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
     let (id, hash, version) = (NamespaceId([1; 6]), PasswordHash([2; 32]), 3);
     let prefix = NamespacePrefix::new(id, Some(KeySet(4)));
-    let options =
-        NamespaceOptions { bytes_max: Some(5), cache_databases: [6].into(), may_flush: true };
+    let parameters = ConfigParameters::from([("hz".to_owned(), "1".to_owned())]);
+    let options = NamespaceOptions {
+        bytes_max: Some(5),
+        cache_databases: [6].into(),
+        parameters: parameters.clone(),
+        ..NamespaceOptions::default()
+    };
     let shop = Namespace {
         name: "a".to_owned(),
         revision: 7,
@@ -27,7 +32,11 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ..Default::default()
     };
     let password = NamespacePassword::new(b"tandem_a").expect("it has the prefix");
-    let size = NamespaceSize { bytes: 9, cache_bytes: 10 };
+    let size = NamespaceSize {
+        bytes: 9,
+        cache_bytes: 10,
+        removed: RemovedKeys { expired: 1, evicted: 2 },
+    };
     let activity = NamespaceActivity {
         connections: 1,
         commands_per_second: 2,
@@ -39,7 +48,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let report =
         SidecarRequest::Namespaces { id: SidecarId(1), activity: vec![(prefix, activity)] };
     let reported =
-        Box::new(SidecarAnswer::Namespaces { registration: 1, sizes: vec![(prefix, 2)] });
+        Box::new(SidecarAnswer::Namespaces { registration: 1, sizes: vec![(prefix, size)] });
     let refusal =
         ClusterRefusal::Settings(SettingsError::Namespace(NamespaceError::OlderMetaserver(2)));
     let change =
@@ -53,6 +62,27 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("namespace.update", change(NamespaceChange::Update { prefix, namespace: shop.clone() })),
         ("namespace.delete", change(NamespaceChange::Delete { prefix })),
+        (
+            "namespace.delete_copy",
+            change(NamespaceChange::DeleteCopy { prefix, name: "a".to_owned() }),
+        ),
+        ("namespace.replace", change(NamespaceChange::Replace { old: prefix, new: prefix })),
+        (
+            "namespace.configure",
+            change(NamespaceChange::Configure { prefix, parameters: parameters.clone() }),
+        ),
+        (
+            "namespace.config_set",
+            request(NamespaceRequest::Configure { prefix, parameters: parameters.clone() }),
+        ),
+        (
+            "namespace_answer.configured",
+            answer(NamespaceAnswer::Configured { version, parameters }),
+        ),
+        (
+            "to_server.namespace_excess",
+            Message::ToServer(ToServer::NamespaceExcess(vec![(prefix, 1)])),
+        ),
         ("namespace.refused", Message::ClusterAnswer(ClusterAnswer::Refused(refusal))),
         ("namespace.log_in", request(NamespaceRequest::LogIn { password, version })),
         ("namespace.list", request(NamespaceRequest::List { known_version: version })),

@@ -62,7 +62,7 @@ impl Evaluator<'_> {
         };
         let limits = self.ctx.limits;
         let sizes = self.ctx.policy.sizes;
-        let mut unused_id = progress.unused_id();
+        let mut unused_id = progress.unused_id(&key.row.key);
         if planted(Mutant::CollectionIdReused) {
             unused_id.op = 0;
         }

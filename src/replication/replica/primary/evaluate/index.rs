@@ -4,7 +4,7 @@ use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::IndexEntry;
-use tandem_protocol::types::Written;
+use tandem_protocol::types::{Key, Written};
 
 use super::{Evaluator, Mutation};
 use crate::replica::primary::task::{IndexPurpose, TaskRows};
@@ -14,6 +14,7 @@ pub struct CleanedPage {
     pub changes: Vec<RowChange>,
     /// The number of index rows whose key has another expiration, or does not exist.
     pub stale: usize,
+    pub deleted: Vec<Key>,
 }
 
 impl CleanedPage {
@@ -29,7 +30,7 @@ pub fn clean(entries: &[IndexEntry], purpose: &IndexPurpose, rows: &mut TaskRows
         IndexPurpose::Revoke { .. } => planted(Mutant::RevokeIgnoresId),
         IndexPurpose::CollectGarbage => false,
     };
-    let mut stale = Vec::new();
+    let (mut stale, mut deleted) = (Vec::new(), Vec::new());
     for entry in entries {
         let row = rows.get(&entry.key);
         let is_valid = row.expiration() == entry.expiration;
@@ -37,11 +38,12 @@ pub fn clean(entries: &[IndexEntry], purpose: &IndexPurpose, rows: &mut TaskRows
             stale.push(entry.delete());
         }
         if (is_valid || trusts_index) && *purpose != IndexPurpose::CollectGarbage {
+            deleted.push(entry.key.clone());
             row.delete();
             row.note((*purpose == IndexPurpose::Expire).then_some(KeyEvent::Expired));
         }
     }
-    CleanedPage { stale: stale.len(), changes: [rows.changes(), stale].concat() }
+    CleanedPage { stale: stale.len(), deleted, changes: [rows.changes(), stale].concat() }
 }
 
 impl Evaluator<'_> {

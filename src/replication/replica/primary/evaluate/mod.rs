@@ -235,7 +235,9 @@ impl Primary {
                     return;
                 }
                 let mutation = self.evaluator(state, ctx).expire(&mut rows);
-                ctx.counters.transactions.expired_keys += u64::from(mutation.is_some());
+                if mutation.is_some() {
+                    ctx.counters.count_expired(&key);
+                }
                 (mutation, None)
             }
             Job::Upkeep(KeyUpkeep::SettleLeases, _) => {
@@ -282,8 +284,7 @@ impl Primary {
                     }
                     IndexPurpose::Expire => {
                         self.expiry.on_page_evaluated(entries.len(), self.ops.next_op(state, ctx));
-                        ctx.counters.transactions.expired_keys +=
-                            (entries.len() - page.stale) as u64;
+                        page.deleted.iter().for_each(|key| ctx.counters.count_expired(key));
                         (page.into_mutation(), None)
                     }
                     IndexPurpose::CollectGarbage => {

@@ -245,6 +245,7 @@ impl Eviction {
                 self.wanted = self.wanted.saturating_sub(bytes);
                 cache.excess = cache.excess.saturating_sub(bytes);
                 (freed, count) = (freed + bytes, count + 1);
+                ctx.counters.count_evicted(&row.key);
                 row.delete();
                 row.note([KeyEvent::Evicted]);
             }
@@ -252,7 +253,6 @@ impl Eviction {
         for (prefix, victim) in unneeded.into_iter().rev() {
             self.caches.entry(prefix.clone()).or_default().candidates.put_back(victim);
         }
-        ctx.counters.transactions.evicted_keys += count;
         self.step = EvictionStep::Idle;
         if let Some(mean) = freed.checked_div(count) {
             (self.key_bytes, self.step) = (mean, EvictionStep::Committing { op, bytes: freed });

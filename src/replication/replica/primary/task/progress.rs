@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::{CollectionId, Execution, Rehearsal, WorkSlice};
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{BatchRole, Refusal, StepResult};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Revision, Value};
@@ -95,12 +96,13 @@ impl BatchProgress {
     }
 
     /// The ID for a collection that gets its first page in the next step.
-    pub fn unused_id(&self) -> CollectionId {
+    pub fn unused_id(&self, key: &[u8]) -> CollectionId {
         let BatchStart { revision, first_sequence, .. } = self.start;
         CollectionId {
             loss_epoch: revision.loss_epoch.0.into(),
             op: revision.op.0,
             sequence: first_sequence.wrapping_add(self.completed as u32),
+            namespace: NamespacePrefix::split(key).map(|(prefix, _)| prefix.id().0),
         }
     }
 }

@@ -115,6 +115,7 @@ impl SimulatedSession for WorldSession<'_> {
                 self.logins.log_in(&directory, hash(password.as_bytes()), version)
             }
             NamespaceRequest::List { known_version } => self.logins.list(&directory, known_version),
+            NamespaceRequest::Configure { .. } => unreachable!("it is sent to the metaserver"),
         };
         drop(reply.send(Ok(ClusterAnswer::Namespaces(Box::new(answer)))));
     }
