@@ -241,6 +241,8 @@ mutants! {
         "a batch that changes nothing is not logged, so a delayed attempt can still write";
     EarlierReplyAccepted "earlier-reply-accepted"
         "the refusal of one attempt is final, although another attempt may take effect";
+    EarlierAttemptUnfenced "earlier-attempt-unfenced"
+        "a retry without effect is final, although an earlier attempt may still take effect";
     SystemRowsNotTransferred "system-rows-not-transferred"
         "a resync omits the system rows";
     OldScanSkips "old-scan-skips"

@@ -9,6 +9,7 @@ use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
 
+use super::fence::FencedWrite;
 use super::{AttemptId, Waiting};
 
 /// The phase of a call.
@@ -110,6 +111,8 @@ pub(super) struct InFlightCall {
     /// The number of refusals and failed dials so far, which is the backoff's exponent.
     pub(super) retries: u32,
     pub(super) refusal: Option<Box<Refusal>>,
+    /// If present, the command of `request` is the fence of this write.
+    pub(super) fenced: Option<Box<FencedWrite>>,
 }
 
 impl InFlightCall {
@@ -123,6 +126,7 @@ impl InFlightCall {
             open: OpenAttempts::default(),
             retries: 0,
             refusal: None,
+            fenced: None,
         }
     }
 

@@ -42,6 +42,7 @@ pub use host::{SessionEffect, SessionHost};
 mod call;
 mod calls;
 mod dispatch;
+mod fence;
 mod host;
 mod receipts;
 mod replies;
@@ -175,7 +176,7 @@ pub enum UnknownOutcomeReason {
     /// An attempt got no response, and a retry was refused.
     Refused(Refusal),
     /// A retry wrote nothing and returned this response, but an earlier attempt got no response and
-    /// may still be applied.
+    /// may still be applied, because the session could not fence it.
     Earlier(Reply),
     /// The write received an unexpected type of response, which indicates a server bug.
     UnexpectedReply,

@@ -8,6 +8,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision};
 
 use super::call::{CallPhase, InFlightCall, OpenAttempt};
+use super::fence::{FencedWrite, fence_for};
 use super::{
     AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionMachine,
     UnknownOutcomeReason,
@@ -85,6 +86,13 @@ impl SessionMachine {
                     self.back_off(now, id, None);
                 }
             }
+            answer
+                if self.calls[id].fenced.as_ref().is_some_and(|it| it.is_repeated_by(&answer)) =>
+            {
+                if was_current {
+                    self.back_off(now, id, None);
+                }
+            }
             answer => {
                 if let Reply::Executed { outcome, .. } = &answer
                     && let Some(origin) = self.calls[id].request.origin
@@ -97,10 +105,30 @@ impl SessionMachine {
                         host,
                     );
                 }
-                let outcome = outcome_of(&self.calls[id], attempt, answer);
-                self.complete(id, outcome, host);
+                match outcome_of(&self.calls[id], attempt, answer) {
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(reply)) => {
+                        self.fence(now, id, reply, host);
+                    }
+                    outcome => self.complete(id, outcome, host),
+                }
             }
         }
+    }
+
+    /// Continues a write that had no effect as a fence against its earlier attempts, if it has one.
+    fn fence(&mut self, now: Time, id: CallId, reply: Reply, host: &mut impl SessionHost) {
+        let call = self.calls.get_mut(id).expect("an answered call is in flight");
+        let Some(fence) = fence_for(&call.request.command).filter(|_| !call.is_primary_only())
+        else {
+            let unknown = SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(reply));
+            return self.complete(id, unknown, host);
+        };
+        if planted(Mutant::EarlierAttemptUnfenced) {
+            return self.complete(id, SessionCallOutcome::Done(reply), host);
+        }
+        let command = std::mem::replace(&mut call.request.command, fence);
+        call.fenced = Some(Box::new(FencedWrite { command, reply }));
+        self.dispatch(now, id, host);
     }
 
     /// Sends a release once, and ignores its reply. If it is lost, a later write replaces it.
@@ -241,8 +269,16 @@ impl SessionMachine {
 
     /// Completes a call. If a write has unanswered attempts on live links, it holds back
     /// `answered_below` until those attempts are answered or their links close.
-    fn complete(&mut self, id: CallId, outcome: SessionCallOutcome, host: &mut impl SessionHost) {
-        let call = self.calls.get(id).expect("a call completes once");
+    fn complete(
+        &mut self,
+        id: CallId,
+        mut outcome: SessionCallOutcome,
+        host: &mut impl SessionHost,
+    ) {
+        let call = self.calls.get_mut(id).expect("a call completes once");
+        if let Some(fenced) = call.fenced.take() {
+            (call.request.command, outcome) = fenced.outcome(outcome);
+        }
         self.timers.drop(call.timer, id);
         let origin = call.request.origin.filter(|_| call.is_write());
         let write = origin.and_then(|it| Some((call.key_set(self.routes.spread())?, it.number)));
@@ -329,6 +365,9 @@ fn is_logged(command: &Command, reply: &Reply) -> bool {
 
 /// Returns the outcome for a reply that is not a refusal. The attempt must already be closed.
 fn outcome_of(call: &InFlightCall, attempt: AttemptId, answer: Reply) -> SessionCallOutcome {
+    if call.fenced.is_some() {
+        return SessionCallOutcome::Done(answer);
+    }
     let is_write = call.is_write();
     if let Reply::Forgotten { .. } = answer
         && is_write

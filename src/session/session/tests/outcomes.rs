@@ -194,7 +194,7 @@ fn a_forgotten_retry_is_unknown_and_a_forgotten_first_attempt_begins_anew() {
 
 /// A compare-and-swap is lost with its link, and its retry at S2 gets a mismatch. `dead` is whether
 /// S1 was proven dead before the retry was sent.
-fn mismatch_after_lost_attempt(dead: bool) -> Vec<SessionCallOutcome> {
+fn mismatch_after_lost_attempt(dead: bool) -> (Harness, Sent, Vec<SessionEffect>) {
     let mut harness = Harness::connected();
     harness.send(cas());
     harness.input(LOST);
@@ -204,15 +204,30 @@ fn mismatch_after_lost_attempt(dead: bool) -> Vec<SessionCallOutcome> {
     }
     assert_eq!(dials(&harness.input(SessionInput::ViewLearned(Rc::new(news)))), vec![S2]);
     let retry = only(harness.link_up(S2, 2));
-    outcomes(&harness.answer(&retry, mismatch(2, 8)))
+    let effects = harness.answer(&retry, mismatch(2, 8));
+    (harness, retry, effects)
 }
 
 #[test]
 fn a_mismatch_is_conclusive_only_if_older_attempts_are_fenced() {
     let done = SessionCallOutcome::Done(mismatch(2, 8));
     let unknown = SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(mismatch(2, 8)));
-    assert_eq!(mismatch_after_lost_attempt(true), vec![done]);
-    assert_eq!(mismatch_after_lost_attempt(false), vec![unknown]);
+    assert_eq!(outcomes(&mismatch_after_lost_attempt(true).2), vec![done.clone()]);
+
+    let failed = tandem_protocol::message::Outcome::ConditionFailed { index: 0 };
+    for (reply, expected) in [
+        (Reply::Executed { position: position(2, 9), outcome: failed }, done),
+        (stored(2, 9), SessionCallOutcome::Done(stored(2, 9))),
+        (Reply::Forgotten { position: position(2, 9) }, unknown.clone()),
+        (Reply::Refused(Refusal::Unsupported), unknown),
+    ] {
+        let (mut harness, retry, effects) = mismatch_after_lost_attempt(false);
+        assert_eq!(outcomes(&effects), []);
+        let fence = only(sends(effects));
+        assert!(matches!(fence.request.command, Command::Batch(_)));
+        assert_eq!(fence.request.origin, retry.request.origin);
+        assert_eq!(outcomes(&harness.answer(&fence, reply)), [expected]);
+    }
 }
 
 #[test]

@@ -66,7 +66,8 @@ fn config_set_reaches_every_sidecar_and_no_other_namespace() {
     let [shop, blog] = ["shop", "blog"].map(|name| create(&cluster, name));
     let (mut writer, mut subscriber) = (log_in(&first, &shop), log_in(&second, &shop));
     let (set, get) = ("CONFIG SET notify-keyspace-events Eg hz 50", "CONFIG GET notify-*");
-    let [enabled, initial] = ["gE", "AKE"].map(|classes| texts(&["notify-keyspace-events", classes]));
+    let [enabled, initial] =
+        ["gE", "AKE"].map(|classes| texts(&["notify-keyspace-events", classes]));
     assert_eq!(writer.pipeline(&[set, get]), [ok(), enabled.clone()]);
 
     until_reply(&mut subscriber, get, &enabled);

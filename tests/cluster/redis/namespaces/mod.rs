@@ -18,7 +18,7 @@ use super::{
     TIMEOUT, assert_error, start_sidecar, start_with_spec, text, texts, until_error, until_reply,
 };
 use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
 
 /// Runs a command line as the administrator.
 fn admin(cluster: &TestCluster, line: &str) -> String {
@@ -148,6 +148,20 @@ fn a_deleted_namespace_loses_its_password_and_its_keys_also_at_a_server_that_was
         let data = cluster.run("ops", &["status", "-o", "json"]).json()["data"].clone();
         if data["keys"] == 0 { Ok(()) } else { Err(data.to_string()) }
     });
+}
+
+#[test]
+fn writes_without_effect_get_their_replies_when_the_primary_freezes() {
+    let (cluster, sidecar) = start_with_spec(&ClusterSpec::default(), &["--timeout", "60s"]);
+    let password = create(&cluster, "shop");
+    let commands = [&["PERSIST", "job"][..], &["SET", "job", "2", "NX"], &["DEL", "absent"]];
+    let mut connections = commands.map(|_| log_in(&sidecar, &password));
+    connections.iter_mut().for_each(|redis| assert_eq!(redis.ask(&["SET", "job", "1"]), ok()));
+
+    let primary = cluster.process(Role::Server(primary_of(&cluster, "shop"))).expect("it runs");
+    pause(primary, cluster.config().path());
+    connections.iter_mut().zip(commands).for_each(|(redis, command)| redis.send(command));
+    assert_eq!(connections.each_mut().map(Redis::receive), [Integer(0), Null, Integer(0)]);
 }
 
 #[test]

@@ -119,6 +119,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::ReplyRowReused
         | Mutant::EmptyRetryUnlogged
         | Mutant::EarlierReplyAccepted
+        | Mutant::EarlierAttemptUnfenced
         | Mutant::SystemRowsNotTransferred => {
             Out("the transaction model assumes correct storage, copies and deduplication")
         }
