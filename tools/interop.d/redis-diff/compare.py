@@ -7,6 +7,7 @@ import sys
 import time
 from pathlib import Path
 
+import keyspaces
 import upgrades
 from generate import Generator
 from groups import Clients, Findings, run_group
@@ -44,14 +45,10 @@ def parse_options() -> argparse.Namespace:
         default=6,
         help="stage the commits that the sidecar evaluates if they have more conditions and steps",
     )
-    parser.add_argument(
-        "--keyspace",
-        choices=["shared", "namespace", "sharded"],
-        default="shared",
-        help="the shared keyspace, a namespace in one key set, or a sharded namespace",
-    )
+    keyspaces.add_option(parser)
     upgrades.add_options(parser)
     options = parser.parse_args()
+    keyspaces.choose(parser, options, keyspaces.Kind.SHARED)
     if not 1 <= options.concurrency <= 100:
         parser.error("--concurrency must be 1 to 100, so that one SCAN returns the keys of a group")
     has_hooks = PAGE_VARIABLE.encode() in (options.build / "tandem").read_bytes()

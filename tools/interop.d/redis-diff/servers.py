@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from urllib.parse import urlsplit
 
+from keyspaces import Keyspace, Kind
 from launcher import IN_MEMORY, Cluster
 from resp import Command, Connection
 from upgrades import RollingUpgrade
@@ -19,16 +19,14 @@ class Servers:
     login: Command | None
 
 
-def create_namespace(cluster: Cluster, valkey: Path, is_sharded: bool) -> Command:
-    url = urlsplit(cluster.run("namespace", "create", "shop", *["--sharded"] * is_sharded).strip())
-    password = (url.password or "").encode()
+def add_user(valkey: Path, keyspace: Keyspace) -> None:
+    user, password = keyspace.user.encode(), keyspace.password.encode()
     with closing(Connection(valkey)) as connection:
-        connection.ask(b"ACL", b"SETUSER", b"shop", b"on", b">" + password, b"~*", b"&*", b"+@all")
-    return [b"AUTH", b"shop", password]
+        connection.ask(b"ACL", b"SETUSER", user, b"on", b">" + password, b"~*", b"&*", b"+@all")
 
 
 @contextmanager
-def servers(build: Path, upgrade: RollingUpgrade | None, keyspace: str) -> Iterator[Servers]:
+def servers(build: Path, upgrade: RollingUpgrade | None, kind: Kind) -> Iterator[Servers]:
     with Cluster(build / "tandem") as cluster:
         settings = [IN_MEMORY, "cluster.key_sets=4", "limits.inline_bytes_max=1024"]
         if upgrade:
@@ -43,7 +41,8 @@ def servers(build: Path, upgrade: RollingUpgrade | None, keyspace: str) -> Itera
         command = ["valkey-server", "--port", "0", "--unixsocket", str(valkey), "--save", ""]
         # Valkey notices the timeout of a blocking command only `hz` times per second.
         cluster.serve("valkey", valkey, [*command, "--databases", "16", "--hz", "200"])
-        is_shared = keyspace == "shared"
-        cluster.start_sidecar(sidecar, *["--resp-flush"] * is_shared, "--timeout", "30s")
-        login = None if is_shared else create_namespace(cluster, valkey, keyspace == "sharded")
-        yield Servers((valkey, sidecar), login)
+        cluster.start_sidecar(sidecar, *kind.sidecar_flags(), "--timeout", "30s")
+        keyspace = Keyspace.create(cluster, kind)
+        if keyspace.password:
+            add_user(valkey, keyspace)
+        yield Servers((valkey, sidecar), keyspace.login())

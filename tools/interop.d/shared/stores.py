@@ -4,15 +4,15 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from keyspaces import SHARED, Keyspace, Kind
 from launcher import Cluster, background, until
 from upgrades import RollingUpgrade
 
@@ -47,6 +47,7 @@ class Store:
     folder: Path | None = None
     # The failed checks of `kill`.
     errors: list[str] = field(default_factory=list)
+    keyspace: Keyspace = SHARED
 
 
 def stop_on_sigterm() -> None:
@@ -54,17 +55,21 @@ def stop_on_sigterm() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
-def ask(command: bytes, port: int = PORT) -> bytes:
+def ask(command: bytes, port: int = PORT, keyspace: Keyspace = SHARED) -> bytes:
     """Returns the start of the reply to an inline command, or nothing if nobody listens."""
-    with suppress(ConnectionError), socket.create_connection(("127.0.0.1", port), 120) as connection:
-        connection.sendall(command + b"\r\n")
-        return connection.recv(4096)
+    with suppress(ConnectionError), closing(keyspace.connect(port, 120)) as connection:
+        connection.socket.sendall(command + b"\r\n")
+        return connection.socket.recv(4096)
     return b""
 
 
 @contextmanager
 def tandem(
-    build: Path, engine: str = "durable", port_offset: int = 0, upgrade: RollingUpgrade | None = None
+    build: Path,
+    engine: str = "durable",
+    port_offset: int = 0,
+    upgrade: RollingUpgrade | None = None,
+    kind: Kind = Kind.SHARED,
 ) -> Iterator[Store]:
     """Clusters that run at the same time need port offsets that are more than 10 apart."""
     port = PORT + port_offset
@@ -81,7 +86,7 @@ def tandem(
 
         def add_sidecar() -> int:
             own = next(sidecar_ports)
-            cluster.start_sidecar(own, "--resp-flush", name=f"sidecar-{own}")
+            cluster.start_sidecar(own, *kind.sidecar_flags(), name=f"sidecar-{own}")
             return own
 
         if upgrade:
@@ -90,8 +95,12 @@ def tandem(
         cluster.start()
         if upgrade:
             cluster.enter_context(upgrade.run(cluster, build))
+        keyspace = Keyspace.create(cluster, kind)
         add_sidecar()
-        yield Store(servers, kill, lambda: port, cli=cluster.run, add_sidecar=add_sidecar, folder=cluster.folder)
+        yield Store(
+            servers, kill, lambda: port,
+            cli=cluster.run, add_sidecar=add_sidecar, folder=cluster.folder, keyspace=keyspace,
+        )
 
 
 def start_valkey(stack: ExitStack, folder: Path, port: int, primary: int) -> "subprocess.Popen[bytes]":
