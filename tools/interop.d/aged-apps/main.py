@@ -11,10 +11,12 @@ from itertools import product
 from pathlib import Path
 from threading import Event
 
+import keyspaces
 import stores
 import upgrades
 from deployment import Deployment, Failure, check
 from installer import Unavailable, install
+from keyspaces import Keyspace, Kind
 from libraries import LIBRARIES
 from scenarios import QUICK, QUICK_DATABASES, SCENARIOS, Run
 
@@ -65,14 +67,14 @@ def play(scenario: str, run: Run, store: stores.Store, kills: list[int] | None) 
     return False, f"FAILED {report}\n    {failure}\n    logs: {run.app.log.parent}"
 
 
-def flush(ports: list[int], patience: float) -> None:
+def flush(keyspace: Keyspace, ports: list[int], patience: float) -> None:
     """First waits for the commands of the previous scenario, which outlast their killed clients."""
     deadline = time.monotonic() + patience
-    while not all(b"connected_clients:1\r\n" in stores.ask(b"INFO clients", port) for port in ports):
+    while not all(b"connected_clients:1\r\n" in stores.ask(b"INFO clients", port, keyspace) for port in ports):
         if time.monotonic() > deadline:
             raise RuntimeError("clients of the previous scenario are still connected")
         time.sleep(0.1)
-    if (reply := stores.ask(b"FLUSHALL", ports[0])) != b"+OK\r\n":
+    if (reply := stores.ask(b"FLUSHALL", ports[0], keyspace)) != b"+OK\r\n":
         raise RuntimeError(f"FLUSHALL failed: {reply!r}")
 
 
@@ -82,7 +84,8 @@ def parse_options() -> tuple[argparse.Namespace, dict[tuple[str, str], int]]:
     parser.add_argument("--build", type=Path, required=True, help="the directory of the binaries")
     parser.add_argument("--packages", type=Path, required=True, help="where libraries and logs go")
     parser.add_argument("--against", choices=["tandem", "valkey"], default="tandem")
-    parser.add_argument("--databases", type=int, nargs="+", help="0 and 1, or one of them with --quick")
+    parser.add_argument("--databases", type=int, nargs="+", help="0; in the shared keyspace also 1, or one of them with --quick")
+    keyspaces.add_option(parser)
     parser.add_argument("--sidecars", type=int, choices=range(1, 4), default=2)
     parser.add_argument("--scale", type=float, default=1)
     parser.add_argument("--sample", type=int, metavar="JOBS")
@@ -92,6 +95,7 @@ def parse_options() -> tuple[argparse.Namespace, dict[tuple[str, str], int]]:
     upgrades.add_options(parser)
     parser.add_argument("names", nargs="*", metavar="LIBRARY|SCENARIO")
     options = parser.parse_intermixed_args()
+    keyspaces.choose(parser, options, Kind.NAMESPACE)
     names = set(options.names)
     if unknown := names - {*LIBRARIES, *SCENARIOS}:
         parser.error(f"unknown name {min(unknown)}; choose from {', '.join([*LIBRARIES, *SCENARIOS])}")
@@ -118,7 +122,9 @@ def parse_options() -> tuple[argparse.Namespace, dict[tuple[str, str], int]]:
 
 
 def databases(options: argparse.Namespace, pair: tuple[str, str]) -> list[int]:
-    return options.databases or (QUICK_DATABASES.get(pair, [0]) if options.quick else [0, 1])
+    kind: Kind = options.keyspace
+    is_reduced = options.quick and kind is Kind.SHARED
+    return options.databases or (QUICK_DATABASES.get(pair, [0]) if is_reduced else kind.databases())
 
 
 def main() -> int:
@@ -142,19 +148,21 @@ def main() -> int:
     verdicts: list[bool] = []
     kills: list[int] | None = [] if options.kill else None
     upgrade = upgrades.RollingUpgrade.of(options)
-    with stores.tandem(options.build, upgrade=upgrade) if is_tandem else stores.valkey() as store:
+    kind: Kind = options.keyspace
+    with stores.tandem(options.build, upgrade=upgrade, kind=kind) if is_tandem else stores.valkey() as store:
         ports = [store.port()]
         ports += [store.add_sidecar() for _ in range(1, options.sidecars)] if store.add_sidecar else []
         for (name, scenario), database in ((pair, it) for pair in sizes for it in databases(options, pair)):
-            flush(ports, options.patience)
-            folder = packages / "logs" / f"{options.against}-{name}-{scenario}-{database}"
+            flush(store.keyspace, ports, options.patience)
+            folder = packages / "logs" / f"{options.against}-{kind}-{name}-{scenario}-{database}"
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir(parents=True)
-            urls = [f"redis://127.0.0.1:{port}/{database}" for port in ports]
+            urls = [store.keyspace.url(port, database) for port in ports]
             app = Deployment(LIBRARIES[name], packages / name, environments[name], urls, folder, options.patience)
-            has_passed, report = play(scenario, Run(app, sizes[name, scenario], options.sample), store, kills)
+            run = Run(app, store.keyspace, sizes[name, scenario], options.sample)
+            has_passed, report = play(scenario, run, store, kills)
             verdicts.append(has_passed)
-            print(f"{titles[name, scenario]}, database {database}: {report}", flush=True)
+            print(f"{titles[name, scenario]}, {kind.title(database)}: {report}", flush=True)
     print(f"{sum(verdicts)} of {len(verdicts)} scenarios passed")
     return 0 if all(verdicts) else 1
 

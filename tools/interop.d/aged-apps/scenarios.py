@@ -9,7 +9,7 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from deployment import LAPSE_SECONDS, WORKERS, Deployment, check
-from resp import Connection
+from keyspaces import Keyspace
 
 BATCH = 1000
 # The keys that a library may keep for an empty queue: its settings, counters, events and workers.
@@ -23,6 +23,7 @@ def batches(names: list[str], size: int = BATCH) -> list[list[str]]:
 @dataclass
 class Run:
     app: Deployment
+    keyspace: Keyspace
     size: int
     # A scenario ends once this many of its jobs have run.
     sample: int | None
@@ -66,7 +67,7 @@ class Run:
 
     def expect_no_job_keys(self) -> None:
         url = urlsplit(self.app.urls[-1])
-        connection = Connection(url.port or 0, self.app.patience)
+        connection = self.keyspace.connect(url.port or 0, self.app.patience)
         self.app.callback(connection.close)
         connection.ask(b"SELECT", url.path[1:].encode())
         reply = connection.ask(b"DBSIZE")
@@ -249,5 +250,5 @@ QUICK = {
     ("sidekiq", "bulk"): 1_000,
     ("cacheops", "invalidate"): 1_100,
 }
-# These run many small scripts, which take several times as long when they span key sets.
+# In the shared keyspace. These run many small scripts, which take several times as long when they span key sets.
 QUICK_DATABASES = {("bullmq", "dead-workers"): [1], ("cacheops", "invalidate"): [1]}

@@ -59,7 +59,7 @@ APPLICATIONS = {
         "npm", "socket.io socket.io-client @socket.io/redis-adapter ioredis", "node with_socket_io.mjs"
     ),
     "redis-benchmark": Application(
-        "system", "redis-benchmark", "redis-benchmark -p {port} --dbnum {database} -q -n {jobs}"
+        "system", "redis-benchmark", "redis-benchmark -p {port} {login} --dbnum {database} -q -n {jobs}"
     ),
 }
 

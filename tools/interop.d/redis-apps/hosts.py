@@ -10,12 +10,15 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from itertools import chain
 from pathlib import Path
 
+from keyspaces import SHARED, Keyspace, Kind
 from launcher import ENVIRONMENT, Cluster, background, until
 from namespaces import Namespace, ip
-from resp import Connection
 from stores import PORT, Store
 
 HOSTS = (1, 2, 3)
@@ -83,21 +86,27 @@ class Host(ExitStack):
             self.start()
 
 
-def use_all_keys(cluster: Cluster, value: bytes) -> tuple[float, list[str]]:
-    """Writes and reads a key of each key set through a new sidecar. Returns the time of the replies, and the errors."""
-    with Cluster(Path(cluster.binary), cluster.folder) as client:
-        client.start_sidecar(PORT + 1, name="new-sidecar")
-        with closing(Connection(PORT + 1)) as connection:
-            writes = [word for key in PROBE_KEYS for word in (key, value)]
-            connection.send([[b"MSET", *writes], [b"MGET", *PROBE_KEYS]])
-            replies = [connection.read(), connection.read()]
-            replied_at = time.monotonic()
+def probe(keyspace: Keyspace, value: bytes) -> tuple[float, list[str]]:
+    """Writes and reads keys through the new sidecar. Returns the time of the replies, and the errors."""
+    with closing(keyspace.connect(PORT + 1)) as connection:
+        writes = [word for key in PROBE_KEYS for word in (key, value)]
+        connection.send([[b"MSET", *writes], [b"MGET", *PROBE_KEYS]])
+        replies = [connection.read(), connection.read()]
+        replied_at = time.monotonic()
     expected = [("+", b"OK"), ("*", [("$", value)] * len(PROBE_KEYS))]
     return replied_at, [] if replies == expected else [f"a new client got {replies}"]
 
 
+def use_all_keys(cluster: Cluster, keyspace: Keyspace, value: bytes) -> tuple[float, list[str]]:
+    """Probes the shared keyspace, which reaches all key sets, and at the same time a namespace, which needs a login."""
+    with Cluster(Path(cluster.binary), cluster.folder) as client, ThreadPoolExecutor() as pool:
+        client.start_sidecar(PORT + 1, name="new-sidecar")
+        times, errors = zip(*pool.map(partial(probe, value=value), {SHARED, keyspace}), strict=True)
+    return max(times), list(chain(*errors))
+
+
 @contextmanager
-def three_hosts(build: Path) -> Iterator[Store]:
+def three_hosts(build: Path, kind: Kind) -> Iterator[Store]:
     for step in ("link set lo up", "link add switch up type bridge", "address add 10.0.0.9/24 dev switch"):
         ip(step)
     errors: list[str] = []
@@ -124,7 +133,7 @@ def three_hosts(build: Path) -> Iterator[Store]:
             number = next(it["metaserver"] for it in metaservers if (it["state"] == "active") == is_active)
             started = time.monotonic()
             with hosts[number].failed(fault):
-                replied_at, wrong = use_all_keys(cluster, b"%d" % turn)
+                replied_at, wrong = use_all_keys(cluster, keyspace, b"%d" % turn)
                 errors.extend(wrong)
                 seconds = replied_at - started
                 role = "the active" if is_active else "a standby"
@@ -136,5 +145,6 @@ def three_hosts(build: Path) -> Iterator[Store]:
         for host in hosts.values():
             host.start()
         cluster.until_ready()
-        cluster.start_sidecar(PORT, "--resp-flush")
-        yield Store(list, fail_host, errors=errors)
+        keyspace = Keyspace.create(cluster, kind)
+        cluster.start_sidecar(PORT, *kind.sidecar_flags())
+        yield Store(list, fail_host, errors=errors, keyspace=keyspace)

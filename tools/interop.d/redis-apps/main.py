@@ -9,7 +9,9 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import commits
 import hosts
+import keyspaces
 import stores
 from applications import APPLICATIONS, FAILOVER_APPLICATIONS, install
 from installer import Unavailable
@@ -26,6 +28,8 @@ class Outcome:
     seconds: float = 0.0
     lost: int = 0
     duplicated: int = 0
+    # Only Tandem counts them.
+    two_phase_commits: int | None = None
     errors: list[str] = field(default_factory=list)
 
     def has_passed(self) -> bool:
@@ -37,6 +41,8 @@ class Outcome:
             verdict += f": {self.jobs} jobs, {self.jobs / max(self.seconds, 0.05):.0f} per second, "
             verdict += f"{self.kills} faults, {self.lost} not run, {self.duplicated} duplicated, "
             verdict += f"{len(self.errors)} errors"
+        if self.two_phase_commits is not None:
+            verdict += f", {self.two_phase_commits} two-phase commits"
         return "\n    ".join([verdict, *(it[:300] for it in self.errors[:3])])
 
 
@@ -48,16 +54,20 @@ def run(
     log, done = home / "log", home / "done"
     for path in (log, done):
         path.write_text("")
-    urls = [f"redis://127.0.0.1:{port}/{database}" for port in [store.port(), *other_ports]]
+    keyspace, ports = store.keyspace, [store.port(), *other_ports]
+    urls = [keyspace.url(port, database) for port in ports]
     env |= store.env | {"JOBS": str(options.jobs), "DONE_FILE": str(done)}
     env |= {"JOB_BYTES": str(options.job_bytes)}
-    values = {"port": store.port(), "database": database, "jobs": options.jobs}
+    login = " ".join(keyspace.benchmark_flags())
+    values = {"port": store.port(), "login": login, "database": database, "jobs": options.jobs}
     plain = {str(it) for it in range(options.jobs)} if application.worker else set()
     missing = plain | {"failed", "retried", "scheduled", "result"} if plain else set()
     outcome, expected = Outcome(len(plain)), Counter(missing)
-    if stores.ask(b"FLUSHALL", store.port()) != b"+OK\r\n":
+    if stores.ask(b"FLUSHALL", store.port(), keyspace) != b"+OK\r\n":
         raise RuntimeError("FLUSHALL failed")
     with ExitStack() as stack:
+        is_tandem = options.against == "tandem"
+        counter = stack.enter_context(commits.TwoPhaseCommits(keyspace, ports)) if is_tandem else None
 
         def start(command: str, index: int = 0) -> "subprocess.Popen[bytes]":
             words, url = command.format(**values).split(), urls[index % len(urls)]
@@ -95,6 +105,9 @@ def run(
                 workers[index] = start_worker(index)
         if client.poll() != 0:
             outcome.errors.append(f"the client has not succeeded: see {log}")
+        if counter is not None:
+            outcome.two_phase_commits = counter.count()
+            outcome.errors += commits.errors(outcome.two_phase_commits, name, keyspace.kind, database)
     ran_in_total = Counter(done.read_text().split())
     outcome.lost = (expected - ran_in_total).total()
     outcome.duplicated = (ran_in_total - expected).total()
@@ -111,7 +124,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--build", type=Path, required=True, help="the directory of the binaries")
     parser.add_argument("--packages", type=Path, required=True, help="where applications go")
     parser.add_argument("--jobs", type=int, help="100, or 10,000 with --kill")
-    parser.add_argument("--databases", type=int, nargs="+", default=[0, 1])
+    parser.add_argument("--databases", type=int, nargs="+", help="0, and in the shared keyspace also 1")
+    keyspaces.add_option(parser)
     parser.add_argument("--against", choices=["tandem", "valkey", "sentinel"], default="tandem")
     parser.add_argument("--kill", action="store_true")
     parser.add_argument("--hosts", action="store_true", help="like --kill, but whole hosts fail")
@@ -120,6 +134,8 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--consumers", type=int, help="of all of Celery's or Sidekiq's workers")
     parser.add_argument("names", nargs="*", metavar="APPLICATION")
     options = parser.parse_args()
+    keyspaces.choose(parser, options, keyspaces.Kind.NAMESPACE)
+    options.databases = options.databases or options.keyspace.databases()
     options.kill |= options.hosts
     known = FAILOVER_APPLICATIONS if options.against == "sentinel" else list(APPLICATIONS)
     options.names = options.names or (FAILOVER_APPLICATIONS if options.kill else known)
@@ -152,12 +168,12 @@ def main() -> int:
     start = {"valkey": stores.valkey, "sentinel": stores.sentinel}.get(options.against)
     start_tandem = hosts.three_hosts if options.hosts else stores.tandem
     failures = 0
-    with start() if start else start_tandem(options.build) as store:
+    with start() if start else start_tandem(options.build, kind=options.keyspace) as store:
         other_ports = [store.add_sidecar() for _ in range(1, options.sidecars)]
         for name, database in ((a, b) for a in options.names for b in options.databases):
             outcome = run(name, database, options, store, other_ports)
             failures += not outcome.has_passed()
-            print(f"{name} on database {database}: {outcome}", flush=True)
+            print(f"{name} on {options.keyspace.title(database)}: {outcome}", flush=True)
     return 1 if failures else 0
 
 

@@ -10,7 +10,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import installer
+import keyspaces
 import stores
+from keyspaces import Keyspace, Kind
 from launcher import Cluster, until
 from link import FAR, DelayedLink
 from namespaces import Namespace, enter_private_network, ip
@@ -19,7 +21,7 @@ ROUND_TRIP_SECONDS = 0.06
 SIDECAR_PORTS = (6380, 6381, 6382)
 SERVERS = (1, 2, 3)
 METRICS_PORT = 9700
-# On database 0, for a job of a stream.
+# If the keys span key sets, for a job of a stream.
 CROSS_SHARD_ROUND_TRIPS_MAX = 8
 
 
@@ -77,8 +79,11 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="tools/interop round-trips", description=__doc__)
     parser.add_argument("--build", type=Path, required=True, help="the directory of the binaries")
     parser.add_argument("--packages", type=Path, required=True, help="where BullMQ goes")
-    parser.add_argument("--databases", type=int, nargs="+", default=[1, 0])
+    parser.add_argument("--databases", type=int, nargs="+", help="0, and in the shared keyspace also 1")
+    keyspaces.add_option(parser)
     options = parser.parse_args()
+    keyspaces.choose(parser, options, Kind.NAMESPACE)
+    kind: Kind = options.keyspace
     stores.stop_on_sigterm()
     sources = Path(__file__).with_name("apps")
     try:
@@ -93,6 +98,7 @@ def main() -> int:
         link = DelayedLink.to(store)
         start_valkey(cluster, store)
         start_tandem(cluster, store)
+        keyspace = Keyspace.create(cluster, kind)
 
         def count_at(urls: list[str]) -> RoundTrips:
             command = ["node", str(options.packages / "measure.mjs"), *urls]
@@ -101,18 +107,18 @@ def main() -> int:
         valkey = count_at([f"redis://{FAR}:6379"] * len(SIDECAR_PORTS))
         print(f"Valkey: {valkey}", flush=True)
         failures = 0
-        for database in options.databases:
+        for database in options.databases or kind.databases()[::-1]:
             before = conflicts()
-            tandem = count_at([f"redis://127.0.0.1:{port}/{database}" for port in SIDECAR_PORTS])
+            tandem = count_at([keyspace.url(port, database) for port in SIDECAR_PORTS])
             conflicted = conflicts() - before
-            if database == 0:
+            if kind.spans_key_sets(database):
                 has_passed = round(tandem.stream) <= CROSS_SHARD_ROUND_TRIPS_MAX
             else:
                 pairs = zip(tandem, valkey, strict=True)
                 has_passed = not conflicted and all(round(ours - theirs) <= 1 for ours, theirs in pairs)
             failures += not has_passed
             verdict = "passed" if has_passed else "FAILED"
-            print(f"Tandem, database {database}: {tandem}, {conflicted} conflicts: {verdict}", flush=True)
+            print(f"Tandem, {kind.title(database)}: {tandem}, {conflicted} conflicts: {verdict}", flush=True)
     return 1 if failures else 0
 
 
