@@ -14,6 +14,10 @@ EDITS = [
     ("**/*.tcl", rb"\b(select|set db) 9\b", rb"\1 0"),
     # The first block of this unit needs no server of its own.
     ("unit/pubsubshard.tcl", rb"\A(start_server .*) external:skip", rb"\1"),
+    # A connection that this misses uses the shared keyspace, where the sidecar of a namespace's test
+    # refuses the FLUSHALL that starts each block.
+    ("support/valkey.tcl", rb"\[socket ", rb"[authenticated_socket "),
+    ("unit/protocol.tcl", rb"\[socket ", rb"[authenticated_socket "),
 ]
 
 
@@ -24,3 +28,5 @@ def copy_tests(checkout: Path, suite: Path) -> None:
     for files, pattern, replacement in EDITS:
         for path in tests.glob(files):
             path.write_bytes(re.sub(pattern, replacement, path.read_bytes()))
+    client = tests / "support/valkey.tcl"
+    client.write_bytes(Path(__file__).with_name("login.tcl").read_bytes() + client.read_bytes())
