@@ -16,13 +16,16 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+import keyspaces
 import page
+from keyspaces import Kind
 
 ROOT = Path(__file__).resolve().parents[3]
 TIMEOUT_SECONDS = 120
 # What the guide's `sh` blocks create. It is kept between runs.
 INSTALLED = {"installed", "venv", "node_modules", "package.json", "package-lock.json"}
 README_SECTION = "Run Sidekiq"
+CREATION = re.compile(r"tandem namespace create \w+")
 
 
 class Failure(Exception):
@@ -87,8 +90,8 @@ def prepare(guide: page.Page, directory: Path, binary: Path):
     Path("bin").mkdir()
     Path("bin/tandem").symlink_to(binary)
     os.environ["PATH"] = f"{directory / 'bin'}:{os.environ['PATH']}"
-    # The README's example relies on Sidekiq's default address.
-    for name in ("REDIS_URL", "REDIS_PROVIDER"):
+    # The README's example relies on Sidekiq's default address, and no program may see this test's modules.
+    for name in ("REDIS_URL", "REDIS_PROVIDER", "PYTHONPATH"):
         os.environ.pop(name, None)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
@@ -100,6 +103,15 @@ def run_readme():
     print(f"README.md: {README_SECTION}", flush=True)
     terminal = Terminal(Path("readme.log"), "-ec", script)
     terminal.wait_for("the README's example", lambda output: expected in output.splitlines())
+
+
+def use_keyspace(guide: page.Page, kind: Kind) -> None:
+    """Changes the command that prints the applications' URL. In a namespace, it stays as it is written."""
+    found = [example for example in guide.examples if CREATION.search(example.command)]
+    if len(found) != 1:
+        raise Failure("the guide must create one namespace")
+    creation = " ".join([r"\g<0>", *kind.creation_flags()])
+    found[0].command = CREATION.sub("echo redis://127.0.0.1:6379" if kind is Kind.SHARED else creation, found[0].command)
 
 
 def run(guide: page.Page):
@@ -127,16 +139,19 @@ def run(guide: page.Page):
 def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("--directory", type=Path, required=True)
+    keyspaces.add_option(parser)
     steps = parser.add_subparsers(dest="step", required=True)
     steps.add_parser("install")
     steps.add_parser("run").add_argument("binary", type=Path)
     options = parser.parse_args()
+    keyspaces.choose(parser, options, Kind.NAMESPACE)
     guide = page.parse((ROOT / "docs/job-queues.md").read_text())
     if options.step == "install":
         install(guide, options.directory)
         return 0
     prepare(guide, options.directory, options.binary)
     try:
+        use_keyspace(guide, options.keyspace)
         run(guide)
     except Failure as failure:
         print(f"FAILED: {failure}\nThe logs are in {options.directory}.", file=sys.stderr)
