@@ -10,4 +10,3 @@ proc authenticated_socket {host port} {
     fconfigure $fd -translation auto
     return $fd
 }
-
