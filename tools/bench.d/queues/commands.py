@@ -52,7 +52,8 @@ class CommandLoad:
         options += f" --duration {self.seconds}" + f" --dbnum {target.database}" * bool(target.database)
         program = Path(shutil.which("valkey-server") or "").resolve().with_name("valkey-benchmark")
         start = ["timeout", str(self.seconds + 120), str(program), *options.split()]
-        connections = (target.waiting_options or ["-p", str(port)] for port in target.ports)
+        login = target.keyspace.benchmark_flags()
+        connections = (target.waiting_options or ["-p", str(port), *login] for port in target.ports)
         runs = [
             subprocess.Popen([*start, *to, "--", *words], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
             for to in connections

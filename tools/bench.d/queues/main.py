@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from statistics import median
 
+import keyspaces
 import peers
 import stores
 from commands import CommandLoad, command_loads
@@ -36,7 +37,9 @@ def parse_options() -> argparse.Namespace:
         help="adds this round-trip time to every link between hosts, and compares only queues, with the fair Valkey",
     )
     parser.add_argument("--only", default="", metavar="REGEX", help="selects rows, such as 'bullmq|zadd'")
+    keyspaces.add_option(parser)
     options = parser.parse_args()
+    keyspaces.choose(parser, options, keyspaces.Kind.NAMESPACE)
     if min(options.rounds, options.jobs - 1, options.seconds) < 1:
         parser.error("it needs at least one round, one second and two jobs")
     if not 0 <= options.delay <= 20:
@@ -85,11 +88,12 @@ def main() -> int:
         ip("link set lo up")
         DelayedLink.loopback().round_trip_seconds, address = options.delay / 1000, FAR
     with Cluster(options.build / "tandem") as cluster:
-        ours = peers.start_tandem(cluster, hosts, address)
+        ours = peers.start_tandem(cluster, hosts, address, options.keyspace)
         others = [peers.start_fair_peer(cluster, hosts, address)]
         if not options.delay:
             others += [peers.start_plain_peer(cluster, hosts), *peers.start_kvrocks(cluster, hosts)]
-        print(f"Sidecars: {hosts}. Rounds: {options.rounds}. Each cell has database 0, then database 1.")
+        names = ", then ".join(own.name for own in ours)
+        print(f"Sidecars: {hosts}. Rounds: {options.rounds}. Each cell has {names}.")
         print("The spread is the largest factor between two rounds of one store.\n")
         print_row("Load", "Per second", *(f"Ratio to {other.name}" for other in others), "Spread")
         print_row(*["---"] * (len(others) + 3))

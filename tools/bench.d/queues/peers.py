@@ -7,8 +7,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import stores
+from keyspaces import SHARED, Keyspace, Kind
 from launcher import Cluster
-from resp import Command, Connection
+from resp import Command
 
 APPS = Path(__file__).resolve().with_name("apps")
 LOOPBACK = "127.0.0.1"
@@ -23,23 +24,26 @@ class Target:
     database: int = 0
     # If set, valkey-benchmark connects with these options instead, and sends its own `WAIT`.
     waiting_options: list[str] = field(default_factory=list)
+    keyspace: Keyspace = SHARED
 
     def run(self, *commands: Command) -> None:
-        with closing(Connection(self.ports[0], timeout=180)) as connection:
+        with closing(self.keyspace.connect(self.ports[0], timeout=180)) as connection:
             for command in ([b"SELECT", b"%d" % self.database], *commands):
                 if (reply := connection.ask(*command)).startswith(b"-"):
                     raise RuntimeError(f"{self.name}: {command[0]!r} has failed: {reply!r}")
 
 
-def start_tandem(cluster: Cluster, hosts: int, address: str) -> list[Target]:
+def start_tandem(cluster: Cluster, hosts: int, address: str, kind: Kind) -> list[Target]:
     cluster.configure("queue-bench", stores.CLUSTER_PORT, [])
     config = cluster.folder / "cluster.toml"
     config.write_text(config.read_text().replace(LOOPBACK, address))
     cluster.start()
     ports = [stores.PORT + host for host in range(hosts)]
     for port in ports:
-        cluster.start_sidecar(port, "--resp-flush", name=f"sidecar-{port}")
-    # As the job queue guide recommends, an application on database 1 has its channels there too.
+        cluster.start_sidecar(port, *kind.sidecar_flags(), name=f"sidecar-{port}")
+    if kind is not Kind.SHARED:
+        return [Target(kind.title(0), ports, keyspace=Keyspace.create(cluster, kind))]
+    # An application on database 1 has its channels there too.
     own_ports = [port + hosts for port in ports]
     for port in own_ports:
         cluster.start_sidecar(port, "--resp-flush", "--resp-channel-database", "1", name=f"sidecar-{port}")

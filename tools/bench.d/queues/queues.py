@@ -72,7 +72,7 @@ class QueueLoad:
         target.run([b"FLUSHALL"])
 
         def start(command: str, port: int, times: Path, jobs: int, concurrency: int) -> subprocess.Popen[bytes]:
-            settings = {"REDIS_URL": f"redis://127.0.0.1:{port}/{target.database}", "TIMES_FILE": str(times)}
+            settings = {"REDIS_URL": target.keyspace.url(port, target.database), "TIMES_FILE": str(times)}
             settings |= {"JOBS": str(jobs), "CONCURRENCY": str(concurrency)}
             return stack.enter_context(background(command.split(), log, home, environment | settings))
 
