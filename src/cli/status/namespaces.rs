@@ -69,8 +69,8 @@ pub fn table<'a>(
         }
         if key_set.is_some() && capacity.is_some_and(|capacity| size.bytes > capacity / 2) {
             text += &format!(
-                "LARGE: {name} takes over half of a server. Spread it over all servers with `tandem \
-                 namespace reshard {name} --sharded on`.\n"
+                "LARGE: {name} takes over half of a server. Spread it over all servers with \
+                 `tandem namespace reshard {name} --sharded on`.\n"
             );
         }
         if options.is_offline {

@@ -534,7 +534,7 @@ pub enum ToServer {
     Scrub(super::ScrubRequest),
     /// The namespaces that have reached their size (rule 84). Requires `FEATURE_NAMESPACES`.
     FullNamespaces(std::collections::BTreeSet<NamespacePrefix>),
-    /// The reply to `ToMeta::NamespaceSizes`: the bytes that this worker must evict from each sharded
-    /// namespace (rule 84).
+    /// The reply to `ToMeta::NamespaceSizes`: the bytes that this worker must evict from each
+    /// sharded namespace (rule 84).
     NamespaceExcess(Vec<(NamespacePrefix, u64)>),
 }

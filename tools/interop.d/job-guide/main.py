@@ -25,6 +25,7 @@ TIMEOUT_SECONDS = 120
 # What the guide's `sh` blocks create. It is kept between runs.
 INSTALLED = {"installed", "venv", "node_modules", "package.json", "package-lock.json"}
 README_SECTION = "Run Sidekiq"
+DEMO_URL = re.compile(r"redis://demo:\w+@[\d.:]+")
 CREATION = re.compile(r"tandem namespace create \w+")
 
 
@@ -90,18 +91,18 @@ def prepare(guide: page.Page, directory: Path, binary: Path):
     Path("bin").mkdir()
     Path("bin/tandem").symlink_to(binary)
     os.environ["PATH"] = f"{directory / 'bin'}:{os.environ['PATH']}"
-    # The README's example relies on Sidekiq's default address, and no program may see this test's modules.
+    # The pages set the URL themselves, and no program may see this test's modules.
     for name in ("REDIS_URL", "REDIS_PROVIDER", "PYTHONPATH"):
         os.environ.pop(name, None)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 
 
-def run_readme():
+def run_readme(url: str):
     """The example ends with a worker in the foreground, and a comment that quotes its output."""
     [script] = page.parse(page.section((ROOT / "README.md").read_text(), README_SECTION)).scripts
     expected = re.search(r'# prints "(.+)"', script)[1]
     print(f"README.md: {README_SECTION}", flush=True)
-    terminal = Terminal(Path("readme.log"), "-ec", script)
+    terminal = Terminal(Path("readme.log"), "-ec", DEMO_URL.sub(url, script))
     terminal.wait_for("the README's example", lambda output: expected in output.splitlines())
 
 
@@ -128,7 +129,7 @@ def run(guide: page.Page):
         shell.type(example)
     # The guide's Sidekiq worker must not take the README's job.
     shell.type(page.Example("wait"))
-    run_readme()
+    run_readme(DEMO_URL.search(Path("first-terminal.log").read_text())[0])
 
     demo.process.send_signal(signal.SIGINT)
     if code := demo.process.wait(TIMEOUT_SECONDS):

@@ -31,8 +31,8 @@ pub use self::process::exit_with_demo;
 /// Run a local cluster with a console and a Redis sidecar.
 ///
 /// Creates certificates, starts a metaserver, three servers and the sidecar on 127.0.0.1, and
-/// prints the URL of a namespace. A process that is killed is restarted. Ctrl-C stops the cluster and,
-/// without --dir, deletes its data.
+/// prints the URL of a namespace. A process that is killed is restarted. Ctrl-C stops the cluster
+/// and, without --dir, deletes its data.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
