@@ -89,8 +89,9 @@ impl RestoreOperator<'_> {
     }
 
     async fn save(&mut self, source: NamespacePrefix) -> Option<SavedKeys> {
+        let keyspace = Keyspace::Namespace(source);
         for _ in 0..ATTEMPTS_MAX {
-            match SavedKeys::read(&self.session()?, Keyspace::Namespace(source)).await {
+            match self.command(async |session| SavedKeys::read(session, keyspace).await).await {
                 Some(saved) => return Some(saved),
                 None => sleep(RETRY_INTERVAL).await,
             }
@@ -100,8 +101,9 @@ impl RestoreOperator<'_> {
 
     /// Repeats `admin restore --replace` until it succeeds.
     async fn restore(&mut self, saved: &SavedKeys, target: NamespacePrefix) -> Option<()> {
+        let keyspace = Keyspace::Namespace(target);
         for _ in 0..ATTEMPTS_MAX {
-            match saved.replace(&self.session()?, Keyspace::Namespace(target)).await {
+            match self.command(async |session| saved.replace(session, keyspace).await).await {
                 Some(()) => return Some(()),
                 None => self.count(Count::RedisRestoresInterrupted),
             }
@@ -135,9 +137,16 @@ impl RestoreOperator<'_> {
     }
 
     /// Each command runs in the process of a random sidecar, and crashes with it.
-    fn session(&mut self) -> Option<Session> {
+    async fn command<T>(&mut self, run: impl AsyncFnOnce(&Session) -> Option<T>) -> Option<T> {
         let timeout = Duration::from_millis(*self.rng.pick(&TIMEOUTS_MS)?);
-        Some(self.rng.pick(&self.round.operator.borrow().clients)?.session().with_timeout(timeout))
+        let sidecar = self.rng.below(2) as usize;
+        let session = self.round.operator.borrow().clients[sidecar].session().with_timeout(timeout);
+        let listener = self.round.listeners.borrow()[sidecar].clone();
+        tokio::select! {
+            biased;
+            () = listener.closed() => None,
+            result = run(&session) => result,
+        }
     }
 
     fn count(&self, count: Count) {
