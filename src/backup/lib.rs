@@ -57,6 +57,7 @@ pub use self::file::BLOCK_BYTES_MAX;
 pub use self::omissions::{Omission, require_complete};
 pub use self::take::back_up;
 pub use self::transfer::download::{Downloaded, download};
+pub use self::transfer::upload::{CollectionUpload, UploadError};
 pub use self::transfer::{local::CollectionView, spool::PageSpool};
 pub use self::verify::{Verified, verify};
 

@@ -20,6 +20,9 @@ use crate::row::{LiveLeases, SavedExpiration, SavedRow};
 /// The name of the shared keyspace in the options that take a namespace.
 pub const SHARED_NAME: &str = "default";
 
+pub(crate) const OMITTED: &str = "the cluster has namespaces, and only an administrator's \
+    backup includes them; use --as with the name of an [[admin]], or an admin's --cert";
+
 /// How long a server that does not answer delays the list.
 const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -27,13 +30,29 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct SavedNamespace {
     pub prefix: NamespacePrefix,
     pub namespace: Namespace,
-    /// In an archive: the Unix time at which the archiver has found it deleted.
+    /// In an archive: the Unix time at which it was deleted or resharded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_ms: Option<u64>,
 }
 
 /// The namespaces at the server with the newest settings. Only an administrator gets any.
 pub fn list(client: &Client, timeout: Duration) -> Result<Namespaces, BackupError> {
+    Ok(list_with_hidden(client, timeout)?.0)
+}
+
+/// Fails if a backup by this client would lack namespaces.
+pub fn require_all(client: &Client, timeout: Duration) -> Result<(), BackupError> {
+    if list_with_hidden(client, timeout)?.1 > 0 {
+        return Err(BackupError::refused(OMITTED));
+    }
+    Ok(())
+}
+
+/// Also returns the number of namespaces that the client may not use.
+pub(crate) fn list_with_hidden(
+    client: &Client,
+    timeout: Duration,
+) -> Result<(Namespaces, u32), BackupError> {
     let failed = |cause| BackupError::unavailable(format!("cannot list the namespaces: {cause}"));
     block_on(client.view(timeout)).map_err(failed)?;
     let request = NamespaceRequest::List { known_version: 0 };
@@ -44,8 +63,8 @@ pub fn list(client: &Client, timeout: Duration) -> Result<Namespaces, BackupErro
         None => block_on(client.ask_about_namespaces(request, timeout)).map_err(failed)?,
     };
     Ok(match newest {
-        NamespaceAnswer::List { namespaces, .. } => namespaces,
-        _ => Namespaces::default(),
+        NamespaceAnswer::List { namespaces, hidden, .. } => (namespaces, hidden),
+        _ => Default::default(),
     })
 }
 
@@ -124,6 +143,6 @@ impl KeyspaceMap {
         }
         // An import belongs to its own keyspace, and so do the functions of a restricted client.
         let is_bound = is_import_key(&key) || is_functions_key(&key) && key != from.functions_key();
-        (!is_bound).then(|| to.qualify(&unqualify(&key)))
+        (!is_bound).then(|| to.adopt(&key))
     }
 }

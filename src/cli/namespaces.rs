@@ -76,6 +76,14 @@ pub fn require_space(context: &CommandContext) -> Result<(), CommandError> {
     Ok(())
 }
 
+/// Refuses a backup that would silently lack the namespaces.
+pub fn require_all(context: &CommandContext) -> Result<(), CommandError> {
+    if context.credentials.identity.role != IdentityRole::Admin {
+        namespaces::require_all(&context.client, context.timeout)?;
+    }
+    Ok(())
+}
+
 /// The metaserver's latest revisions.
 pub fn all(context: &CommandContext) -> Result<Namespaces, CommandError> {
     Ok(metaserver::settings(context, SettingsRequest::Show)?.current.namespaces)

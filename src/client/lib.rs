@@ -72,6 +72,8 @@ pub use api::builder::ClientBuilder;
 pub use api::collections;
 #[doc(hidden)]
 pub use api::credentials::ClientCredentials;
+#[doc(hidden)]
+pub use api::error::QUOTA_EXCEEDED;
 pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use api::lease::{AttachAnswer, Lease};

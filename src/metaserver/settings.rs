@@ -163,9 +163,9 @@ impl SettingsSync {
                 let unknown = self.unsubscribed(cx.ledger).next();
                 let applied = match unknown.filter(|_| current.namespaces.is_unused()) {
                     Some(member) => Err(NamespaceError::ServerUnreachable(member.server)),
-                    None => next
-                        .namespaces
-                        .apply(change, |all| placement.place_namespace(cx.ledger, all)),
+                    None => next.namespaces.apply(change, cx.options.unix_ms(cx.now), |all| {
+                        placement.place_namespace(cx.ledger, all)
+                    }),
                 };
                 applied
                     .map(|()| (next, SettingsChangeSource::Namespace))

@@ -132,6 +132,16 @@ impl Keyspace {
         }
     }
 
+    /// The key with the same database and name as a key of any keyspace. Between two namespaces,
+    /// no two keys get the same one.
+    #[must_use]
+    pub fn adopt(self, key: &Key) -> Key {
+        match (self, NamespacePrefix::split(key)) {
+            (Keyspace::Namespace(own), Some((_, rest))) => [own.as_bytes(), rest].concat().into(),
+            _ => self.qualify(&unqualify(key)),
+        }
+    }
+
     /// Like `qualify`. The empty prefix covers all databases, as in the shared keyspace.
     #[must_use]
     pub fn qualify_prefix(self, prefix: &Key) -> Key {

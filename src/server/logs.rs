@@ -47,7 +47,7 @@ enum LoggerMessage {
 }
 
 /// The default filter. It suppresses the storage library's messages about each file.
-const DEFAULT_FILTER: &str = "info,fjall=warn,lsm_tree=warn";
+const DEFAULT_FILTER: &str = "info,fjall=warn,lsm_tree=warn,rustls=error";
 
 /// The environment variable with the log filter.
 const VARIABLE: &str = "TANDEM_LOG";

@@ -128,6 +128,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.process }} differs from the cluster's by {{ $value | humanizeDuration }}"
+      - alert: TandemNamespaceNearlyFull
+        expr: (tandem_namespace_bytes - tandem_namespace_cache_bytes) / tandem_namespace_size_bytes > 0.9
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The namespace {{ $labels.name }} has {{ $value | humanizePercentage }} of its size outside its caches"
       - alert: TandemArchiveLimited
         expr: tandem_archive_retention_shortened + tandem_archive_limit_exceeded > 0
         for: 5m

@@ -58,10 +58,11 @@ fn update(seen: &mut Vec<SavedNamespace>, mut current: Namespaces, now_ms: u64) 
             Some(namespace) if namespace.revision >= saved.namespace.revision => {
                 (saved.namespace, saved.deleted_ms) = (namespace, None);
             }
+            None if let Some(deletion) = current.deleted.get(&saved.prefix) => {
+                saved.deleted_ms = Some(deletion.unix_ms);
+            }
             // After a restore from this archive, the same namespaces have other prefixes.
-            None if current.deleted.contains(&saved.prefix)
-                || current.live.values().any(|it| it.name == saved.namespace.name) =>
-            {
+            None if current.live.values().any(|it| it.name == saved.namespace.name) => {
                 saved.deleted_ms.get_or_insert(now_ms);
             }
             _ => {}
@@ -76,11 +77,15 @@ pub fn follow(context: &BackupContext, archive: &Path, stop: &Receiver<()>) {
         context.frontend.warn(&format!("{error}; it is replaced"));
         Vec::new()
     });
-    let mut is_failing = false;
+    let (mut is_failing, mut has_warned) = (false, false);
     loop {
         let is_last = stop.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout);
         // The archiver reports a cluster that does not answer.
-        if let Ok(current) = namespaces::list(&context.client, POLL_INTERVAL) {
+        if let Ok((current, hidden)) = namespaces::list_with_hidden(&context.client, POLL_INTERVAL)
+        {
+            if hidden > 0 && !std::mem::replace(&mut has_warned, true) {
+                context.frontend.warn(namespaces::OMITTED);
+            }
             let mut seen = stored.clone();
             update(&mut seen, current, now_ms());
             match if seen == stored { Ok(()) } else { store(archive, &seen) } {
@@ -103,7 +108,7 @@ mod tests {
     //! Method: one namespace is deleted, and another gets its name.
 
     use tandem_protocol::keyspace::{NamespaceId, NamespacePrefix};
-    use tandem_protocol::settings::Namespace;
+    use tandem_protocol::settings::{Namespace, NamespaceDeletion};
 
     use super::*;
 
@@ -111,11 +116,18 @@ mod tests {
     fn a_name_that_was_used_twice_depends_on_the_time() {
         let [old, new] = [2, 1].map(|id| NamespacePrefix::new(NamespaceId([id; 6]), None));
         let (name, options) = ("shop".to_owned(), Default::default());
-        let shop = Namespace { name, revision: 0, options, passwords: Vec::new() };
+        let shop = Namespace {
+            name,
+            revision: 0,
+            options,
+            passwords: Vec::new(),
+            declared_password: None,
+        };
         let (mut seen, mut current) = (Vec::new(), Namespaces::default());
         current.live.insert(old, shop.clone());
         update(&mut seen, current, 10);
-        update(&mut seen, Namespaces { live: [(new, shop)].into(), deleted: [old].into() }, 20);
+        let deleted = [(old, NamespaceDeletion { unix_ms: 20, successor: None })].into();
+        update(&mut seen, Namespaces { live: [(new, shop)].into(), deleted }, 90);
 
         let archive = tempfile::tempdir().expect("a directory");
         store(archive.path(), &seen).expect("it is writable");

@@ -2,10 +2,13 @@
 //!
 //! Each key is read in one version, but the copy as a whole is not a snapshot.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
 use tandem_client::{ScanOptions, Session, block_on};
+use tandem_os::clock;
 use tandem_protocol::database::{Database, is_functions_key, is_import_key};
-use tandem_protocol::keyspace::{Keyspace, unqualify};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
@@ -46,7 +49,7 @@ impl CopySource {
                 Some(target.functions_key())
             }
             _ if is_functions_key(key) => None,
-            CopySource::Keyspace(_) => Some(target.qualify(&unqualify(key))),
+            CopySource::Keyspace(_) => Some(target.adopt(key)),
             CopySource::Database { from, to } => {
                 (database == from).then(|| to.key(&key.slice_ref(name)))
             }
@@ -80,8 +83,9 @@ fn copy_keys(
     writer: &mut ImportWriter,
     keys: Vec<(Key, Key)>,
 ) -> Result<(), BackupError> {
-    let found = block_on(try_join_all(keys.iter().map(|(from, _)| download(session, from))))?;
-    for ((from, key), downloaded) in keys.into_iter().zip(found) {
+    let read = async |from| download(session, from).await.map(|found| (found, clock::now()));
+    let found = block_on(try_join_all(keys.iter().map(|(from, _)| read(from))))?;
+    for ((from, key), (downloaded, read_at)) in keys.into_iter().zip(found) {
         let version = match &downloaded {
             Downloaded::String(_, version) | Downloaded::Collection(_, version) => *version,
             Downloaded::Absent => continue,
@@ -91,6 +95,9 @@ fn copy_keys(
             }
         };
         let ttl = block_on(session.engine().remaining_ttl(version.ttl_ms, version.lease))?;
+        // A large neighbour may have taken long.
+        let elapsed = Duration::from(clock::now().since(read_at));
+        let ttl = ttl.map(|ttl| ttl.saturating_sub(elapsed).max(Duration::from_millis(1)));
         match downloaded {
             Downloaded::String(value, _) => writer.put(ImportRecord { key, value, ttl }),
             Downloaded::Collection(content, _) => match content.view() {

@@ -26,23 +26,23 @@ use tandem_protocol::system::is_reserved;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 /// The maximum number of write attempts for one key.
-pub(super) const ATTEMPTS_MAX: u32 = 10;
+pub const ATTEMPTS_MAX: u32 = 10;
 
 /// How a restore treats existing keys.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ConflictPolicy {
+pub struct ConflictPolicy {
     /// Keys probably exist, so each is inspected before its value is sent.
-    pub(super) expects_keys: bool,
+    pub expects_keys: bool,
     /// Every existing key is skipped.
-    pub(super) keeps_existing: bool,
-    pub(super) over: bool,
-    pub(super) over_ttl: bool,
-    pub(super) dry_run: bool,
+    pub keeps_existing: bool,
+    pub over: bool,
+    pub over_ttl: bool,
+    pub dry_run: bool,
 }
 
 /// The outcome for a key, or the predicted outcome in a dry run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum RestoreOutcome {
+pub enum RestoreOutcome {
     Created,
     Overwritten,
     /// The key has a TTL in the cluster and in the backup, and the same value.
@@ -68,7 +68,7 @@ pub enum SkipReason {
 
 /// How a key expires in the target cluster.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum TargetExpiration {
+pub enum TargetExpiration {
     Never,
     /// The TTL in milliseconds.
     After(u64),
@@ -81,7 +81,7 @@ pub(super) enum TargetExpiration {
 }
 
 /// The next request for a key.
-pub(super) enum KeyRequest {
+pub enum KeyRequest {
     /// Its result goes to `KeyRestore::on_result`.
     Command(Command),
     /// Its result goes to `KeyRestore::on_attached`.
@@ -108,13 +108,13 @@ enum RestoreStep {
 
 /// Versions before 0.1.2 stored keys with the reserved prefix, which can no longer be written. They
 /// get a name like those of an upgrade (rule 35).
-pub(super) fn restored_name(key: Key) -> Key {
+pub fn restored_name(key: Key) -> Key {
     if is_reserved(&key) { [b"{recovered-0}/", &key[..]].concat().into() } else { key }
 }
 
 /// The state of the restore of one key.
-pub(super) struct KeyRestore {
-    pub(super) key: Key,
+pub struct KeyRestore {
+    pub key: Key,
     value: Value,
     expiration: TargetExpiration,
     policy: ConflictPolicy,
@@ -125,7 +125,7 @@ pub(super) struct KeyRestore {
 }
 
 impl KeyRestore {
-    pub(super) fn new(
+    pub fn new(
         key: Key,
         value: Value,
         expiration: TargetExpiration,
@@ -142,22 +142,22 @@ impl KeyRestore {
     }
 
     /// The length of the key and its value.
-    pub(super) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         self.key.len() + self.value.len()
     }
 
     /// Whether the next request is a write.
-    pub(super) fn is_writing(&self) -> bool {
+    pub fn is_writing(&self) -> bool {
         matches!(self.step, RestoreStep::Write(_))
     }
 
     /// Whether an earlier write may or may not have been applied.
-    pub(super) fn is_in_doubt(&self) -> bool {
+    pub fn is_in_doubt(&self) -> bool {
         self.in_doubt
     }
 
     /// The next request, or the outcome.
-    pub(super) fn next(&self) -> ControlFlow<RestoreOutcome, KeyRequest> {
+    pub fn next(&self) -> ControlFlow<RestoreOutcome, KeyRequest> {
         let key = self.key.clone();
         let value = self.value.clone();
         let command = match (self.step.clone(), self.expiration.clone()) {
@@ -190,7 +190,7 @@ impl KeyRestore {
         ControlFlow::Continue(KeyRequest::Command(command))
     }
 
-    pub(super) fn on_attached(&mut self, result: Result<BatchOutcome, Error>) -> Result<(), Error> {
+    pub fn on_attached(&mut self, result: Result<BatchOutcome, Error>) -> Result<(), Error> {
         let RestoreStep::Write(expect) = self.step.clone() else {
             unreachable!("only a write attaches a key")
         };
@@ -209,7 +209,7 @@ impl KeyRestore {
     }
 
     /// Handles the result of the last request.
-    pub(super) fn on_result(&mut self, result: Result<Reply, Error>) -> Result<(), Error> {
+    pub fn on_result(&mut self, result: Result<Reply, Error>) -> Result<(), Error> {
         self.step = match self.step.clone() {
             RestoreStep::Inspect => self.on_inspected(result?)?,
             RestoreStep::FindLease(revision, _) => match result? {

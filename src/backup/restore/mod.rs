@@ -10,11 +10,11 @@
 
 mod collection;
 mod keep_alive;
-mod key;
+pub mod key;
 mod leases;
 mod namespaces;
 mod rate_limit;
-mod replace;
+pub mod replace;
 mod revisions;
 mod selection;
 mod summary;

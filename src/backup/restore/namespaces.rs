@@ -1,6 +1,7 @@
 //! Chooses the keyspace into which each keyspace of a backup is restored (rule 84).
 
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
+use tandem_protocol::settings::Namespace;
 
 use super::RestoreOptions;
 use crate::namespaces::{self, KeyspaceMap, SavedNamespace};
@@ -27,15 +28,18 @@ pub(super) fn plan(
     let current = namespaces::list(&context.client, context.timeout)?;
     for namespace in saved {
         let name = &namespace.namespace.name;
-        let is_same = |prefix: &&NamespacePrefix| prefix.id() == namespace.prefix.id();
-        if current.deleted.iter().any(|prefix| is_same(&prefix)) {
+        if saved.iter().any(|original| Namespace::copy_name(original.prefix) == *name) {
+            continue;
+        }
+        let same = current.successor_of(namespace.prefix.id());
+        if same.is_none() && current.deleted.keys().any(|it| it.id() == namespace.prefix.id()) {
             context.frontend.warn(&format!(
                 "warning: the namespace {name} has been deleted, and is not restored; to get its \
                  keys back, create it, and restore with --namespace {name}"
             ));
             continue;
         }
-        match current.live.keys().find(is_same).copied().or_else(|| Some(current.named(name)?.0)) {
+        match same.or_else(|| Some(current.named(name)?.0)) {
             Some(prefix) => {
                 let databases = current.live[&prefix].options.databases;
                 let target = BackupContext {
@@ -50,7 +54,7 @@ pub(super) fn plan(
                         })
                     },
                 )?;
-                if prefix.id() != namespace.prefix.id() {
+                if same.is_none() {
                     context.frontend.warn(&format!(
                         "the namespace {name} exists already, and keeps its password and options"
                     ));

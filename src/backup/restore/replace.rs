@@ -14,7 +14,7 @@ const DELETES_MAX: usize = 256;
 
 /// Returns the number of keys that it has found, and a dry run only counts them. A key that is
 /// written meanwhile stays.
-pub(super) async fn delete_keys(
+pub async fn delete_keys(
     session: &Session,
     prefix: &Key,
     dry_run: bool,

@@ -130,9 +130,14 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), BackupE
             ("the value of", value_bytes, "value_bytes_max", limit)
         }
         _ => {
-            return Err(BackupError::from(error).reworded(|cause| {
-                format!("cannot check the cluster's limits: {cause}; nothing was written")
-            }));
+            let message =
+                format!("cannot check the cluster's limits: {error}; nothing was written");
+            // The probe has no effect, even if its outcome is unknown.
+            let kind = error.had_no_effect().then(|| BackupError::from(error).kind);
+            return Err(BackupError {
+                kind: kind.unwrap_or(BackupErrorKind::Unavailable),
+                message,
+            });
         }
     };
     let key = shown_name(key);

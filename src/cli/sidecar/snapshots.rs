@@ -64,6 +64,10 @@ fn take(builder: ClientBuilder, keyspace: Keyspace, timeout: Duration) -> Result
 fn write(context: &BackupContext) -> Result<File, CommandError> {
     let mut file = tempfile::tempfile()?;
     let snapshot = Snapshot::of_cluster(context)?;
+    // The servers omit the rows of a namespace that the client has lost meanwhile.
+    if context.keyspace != Keyspace::Shared {
+        context.count_keys(Some(context.keyspace.first_database()))?;
+    }
     snapshot.forbid_omissions(
         "an RDB file cannot report that; `tandem export --rdb` exports the other keys",
     )?;

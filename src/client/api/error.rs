@@ -334,8 +334,9 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
             "permission denied; an administrator can grant this client access under [access] in \
              cluster.toml, unless the client is revoked, or its namespace or password is gone",
         ),
-        Refusal::QuotaExceeded => f.write_str(
-            "storage quota exceeded; delete keys, or ask an administrator to raise the size of the \
+        Refusal::QuotaExceeded => write!(
+            f,
+            "{QUOTA_EXCEEDED}; delete keys, or ask an administrator to raise the size of the \
              namespace, or this client's `stored` quota under [access] in cluster.toml",
         ),
         Refusal::PreviousWriteUnreplicated => f.write_str(
@@ -387,6 +388,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
         ),
     }
 }
+
+/// A part of the message of `ErrorKind::QuotaExceeded`, which the sidecar rewords in a namespace.
+#[doc(hidden)]
+pub const QUOTA_EXCEEDED: &str = "storage quota exceeded";
 
 /// Describes an operation and its key for an error message. Long keys are truncated.
 pub(crate) fn describe(verb: &str, key: &[u8]) -> String {

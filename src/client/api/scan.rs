@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tandem_protocol::damage::KeyRange;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::{ScannedKey, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Record};
@@ -186,7 +187,11 @@ impl Scan {
                 more,
             };
             self.cursors = (0..count).map(|_| cursor()).collect();
-            self.unknown = (0..count).map(KeySet).collect();
+            self.unknown = match Keyspace::of(&self.prefix).key_set() {
+                // The other key sets may be unavailable.
+                Some(set) => set.0.checked_rem(count).map(KeySet).into_iter().collect(),
+                None => (0..count).map(KeySet).collect(),
+            };
         }
         loop {
             while !self.unknown.is_empty() {

@@ -19,7 +19,13 @@ fn with_namespaces(count: u8) -> MetaHarness {
     let mut cluster = created(settings(3, 6, 2));
     for number in 1..=count {
         let (name, passwords) = (format!("app{number}"), vec![PasswordHash([number; 32])]);
-        let namespace = Namespace { name, revision: 0, options: Default::default(), passwords };
+        let namespace = Namespace {
+            name,
+            revision: 0,
+            options: Default::default(),
+            passwords,
+            declared_password: None,
+        };
         let id = NamespaceId([number; 6]);
         change(&mut cluster, NamespaceChange::Create { id, is_sharded: false, namespace });
     }
@@ -47,6 +53,6 @@ fn a_server_that_was_down_does_not_bring_a_deleted_namespace_back() {
         held.version += ahead;
         cluster.send(1, ToMeta::Settings(Some(Box::new(held))));
         let merged = current(&cluster).namespaces;
-        assert!(merged.live.is_empty() && merged.deleted.contains(&prefix), "{ahead}");
+        assert!(merged.live.is_empty() && merged.deleted.contains_key(&prefix), "{ahead}");
     }
 }

@@ -291,7 +291,7 @@ pub enum ToMeta {
     },
     /// The size of each namespace in the key sets that this worker leads (rule 84). It replaces the
     /// earlier report. Requires `FEATURE_NAMESPACES`.
-    NamespaceSizes(Vec<(NamespacePrefix, super::NamespaceSize)>),
+    NamespaceSizes(super::NamespaceReport),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
@@ -533,7 +533,7 @@ pub enum ToServer {
     /// An administrator's request. Requires `FEATURE_SCRUB`.
     Scrub(super::ScrubRequest),
     /// The namespaces that have reached their size (rule 84). Requires `FEATURE_NAMESPACES`.
-    FullNamespaces(std::collections::BTreeSet<NamespacePrefix>),
+    FullNamespaces(std::collections::BTreeMap<NamespacePrefix, super::NamespaceFullness>),
     /// The reply to `ToMeta::NamespaceSizes`: the bytes that this worker must evict from each
     /// sharded namespace (rule 84).
     NamespaceExcess(Vec<(NamespacePrefix, u64)>),

@@ -91,8 +91,8 @@ pub use meta::{
 };
 pub use metaservers::{MajorityStatus, MetaserverState, MetaserverStatus};
 pub use namespaces::{
-    NamespaceActivity, NamespaceAnswer, NamespacePassword, NamespaceRequest, NamespaceSize,
-    NamespaceStatus, RemovedKeys,
+    KeySetSizes, NamespaceActivity, NamespaceAnswer, NamespaceFullness, NamespacePassword,
+    NamespaceReport, NamespaceRequest, NamespaceSize, NamespaceStatus, RemovedKeys,
 };
 pub use obstacles::{BlockedKeySets, Obstacle};
 pub use outcome::{Outcome, OutcomeRelease, RELEASED_OUTCOMES_MAX, RecordedOutcome};

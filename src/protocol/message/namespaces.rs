@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::keyspace::NamespacePrefix;
 use crate::settings::{ConfigParameters, Namespace, NamespaceOptions, Namespaces, PasswordHash};
-use crate::types::KeySet;
+use crate::types::{Epoch, KeySet};
 
 /// The password of a namespace, as an application sends it.
 #[derive(Clone, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -28,10 +28,24 @@ pub enum NamespaceRequest {
 /// Each has the version of the responding process's settings.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum NamespaceAnswer {
-    Login { version: u64, hash: PasswordHash, found: Option<(NamespacePrefix, Namespace)> },
-    List { version: u64, namespaces: Namespaces },
-    Unchanged { version: u64 },
-    Configured { version: u64, parameters: ConfigParameters },
+    Login {
+        version: u64,
+        hash: PasswordHash,
+        found: Option<(NamespacePrefix, Namespace)>,
+    },
+    /// `hidden` counts the namespaces that the connection may not use.
+    List {
+        version: u64,
+        namespaces: Namespaces,
+        hidden: u32,
+    },
+    Unchanged {
+        version: u64,
+    },
+    Configured {
+        version: u64,
+        parameters: ConfigParameters,
+    },
 }
 
 /// The bytes of a namespace's keys and values, not counting replication.
@@ -41,6 +55,31 @@ pub struct NamespaceSize {
     /// The part that is in cache databases.
     pub cache_bytes: u64,
     pub removed: RemovedKeys,
+}
+
+/// What one worker knows about the namespaces.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespaceReport {
+    /// Those that the worker leads, and has counted.
+    pub key_sets: Vec<KeySetSizes>,
+    pub removed: Vec<(NamespacePrefix, RemovedKeys)>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct KeySetSizes {
+    pub set: KeySet,
+    /// The report of a deposed primary must not count in addition.
+    pub epoch: Epoch,
+    pub sizes: Vec<(NamespacePrefix, NamespaceSize)>,
+}
+
+/// The writes that a namespace at its size refuses.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum NamespaceFullness {
+    /// Those that add data, unless they take elements from a queue (rule 16).
+    Full,
+    /// All that add data, because the reserve for consumers is used up too.
+    Exhausted,
 }
 
 /// The keys that the running servers have deleted by themselves.
@@ -138,7 +177,13 @@ impl NamespaceSize {
     /// Whether eviction cannot keep a namespace with these options below its size.
     #[must_use]
     pub fn fills(self, options: &NamespaceOptions) -> bool {
-        options.bytes_max.is_some_and(|max| self.bytes.saturating_sub(self.cache_bytes) >= max)
+        options.bytes_max.is_some_and(|max| self.kept_bytes() >= max)
+    }
+
+    /// The bytes that are never evicted.
+    #[must_use]
+    pub fn kept_bytes(self) -> u64 {
+        self.bytes.saturating_sub(self.cache_bytes)
     }
 }
 

@@ -52,6 +52,11 @@ impl NamespaceDirectory {
     pub fn namespaces(&self) -> &Namespaces {
         &self.namespaces
     }
+
+    #[must_use]
+    pub fn is_offline(&self, prefix: NamespacePrefix) -> bool {
+        self.namespaces.live.get(&prefix).is_some_and(|namespace| namespace.options.is_offline)
+    }
 }
 
 impl ConnectionLogins {
@@ -86,9 +91,10 @@ impl ConnectionLogins {
         }
         let all = &directory.namespaces;
         let own = all.live.iter().filter(|(_, namespace)| self.has_password_of(namespace));
-        let live = own.map(|(prefix, namespace)| (*prefix, namespace.clone())).collect();
-        let deleted = if self.is_admin { all.deleted.clone() } else { BTreeSet::new() };
-        NamespaceAnswer::List { version, namespaces: Namespaces { live, deleted } }
+        let live = BTreeMap::from_iter(own.map(|(prefix, it)| (*prefix, it.clone())));
+        let hidden = (all.live.len() - live.len()) as u32;
+        let deleted = if self.is_admin { all.deleted.clone() } else { BTreeMap::new() };
+        NamespaceAnswer::List { version, namespaces: Namespaces { live, deleted }, hidden }
     }
 
     /// # Errors
@@ -102,20 +108,36 @@ impl ConnectionLogins {
         match directory.namespaces.live.get(&prefix) {
             Some(namespace) if self.has_password_of(namespace) => Ok(()),
             _ if self.version > directory.version => Err(Refusal::Busy),
-            None if !directory.namespaces.deleted.contains(&prefix) => Err(Refusal::ReservedKey),
+            None if !directory.namespaces.deleted.contains_key(&prefix) => {
+                Err(Refusal::ReservedKey)
+            }
             _ => Err(Refusal::PermissionDenied),
         }
     }
 
-    /// Whether the connection has lost a namespace that still exists.
+    /// Whether the connection has lost a namespace that still exists. An administrator loses the
+    /// right to write one that goes offline.
     #[must_use]
     pub fn is_locked_out(&self, before: &NamespaceDirectory, now: &NamespaceDirectory) -> bool {
+        if self.is_admin {
+            let mut offline = now.namespaces.live.keys().filter(|prefix| now.is_offline(**prefix));
+            return offline.any(|prefix| !before.is_offline(*prefix));
+        }
         let mut remaining = self.usable(before).filter_map(|it| now.namespaces.live.get(&it));
         remaining.any(|namespace| !self.has_password_of(namespace))
     }
 
-    pub fn on_rows_requested(&mut self) {
+    /// # Errors
+    /// The rows would silently lack a namespace that the client has logged in to.
+    pub fn on_rows_requested(&mut self, directory: &NamespaceDirectory) -> Result<(), Refusal> {
         self.reads_rows = !self.is_admin;
+        if self.version > directory.version {
+            Err(Refusal::Busy)
+        } else if self.usable(directory).count() < self.passwords.len() {
+            Err(Refusal::PermissionDenied)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the connection's replies may have the rows of other namespaces.

@@ -25,8 +25,8 @@ pub use elastic::{ElasticSettings, Scaling};
 pub use entries::SettingsDiff;
 pub use logins::{ConnectionLogins, NamespaceDirectory};
 pub use namespaces::{
-    ConfigParameters, Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces,
-    PasswordHash,
+    ConfigParameters, Namespace, NamespaceChange, NamespaceDeletion, NamespaceError,
+    NamespaceOptions, Namespaces, PasswordHash,
 };
 
 use super::message::{Access, KeyRules, OnPending, Revocations};

@@ -21,11 +21,21 @@ pub struct PasswordHash(pub [u8; 32]);
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Namespace {
     pub name: String,
-    /// Increases with each change, and decides a merge.
+    /// Increases with each change by an administrator, and decides a merge.
     pub revision: u64,
     pub options: NamespaceOptions,
     /// The newest is the last. There are several during a rotation.
     pub passwords: Vec<PasswordHash>,
+    /// The one that a file has declared last. Applying the same file again changes no password.
+    pub declared_password: Option<PasswordHash>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct NamespaceDeletion {
+    /// By the metaserver's clock.
+    pub unix_ms: u64,
+    /// The copy that has replaced it.
+    pub successor: Option<NamespacePrefix>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -50,7 +60,7 @@ pub type ConfigParameters = BTreeMap<String, String>;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Namespaces {
     pub live: BTreeMap<NamespacePrefix, Namespace>,
-    pub deleted: BTreeSet<NamespacePrefix>,
+    pub deleted: BTreeMap<NamespacePrefix, NamespaceDeletion>,
 }
 
 /// An administrator's request. Each is idempotent.
@@ -62,7 +72,8 @@ pub enum NamespaceChange {
         is_sharded: bool,
         namespace: Namespace,
     },
-    /// Replaces the namespace, if it is still at the revision before that of `namespace`.
+    /// Replaces the namespace, if it is still at the revision before that of `namespace`. It
+    /// keeps its parameters.
     Update {
         prefix: NamespacePrefix,
         namespace: Namespace,
@@ -75,10 +86,9 @@ pub enum NamespaceChange {
         old: NamespacePrefix,
         new: NamespacePrefix,
     },
-    /// Deletes a copy, unless it has lost this name by replacing its original.
+    /// Deletes the copy of a namespace, unless it has replaced the namespace.
     DeleteCopy {
-        prefix: NamespacePrefix,
-        name: String,
+        original: NamespacePrefix,
     },
     /// Sets some parameters, on behalf of the namespace's application.
     Configure {
@@ -95,14 +105,16 @@ pub enum NamespaceError {
     NameTaken,
     PasswordTaken,
     PasswordCount,
-    NoSuchDatabase,
+    /// A cache database is not below this number of databases.
+    NoSuchDatabase(u8),
     TooMany,
     Deleted,
     Conflict,
     /// This server may run a version without namespaces.
     ServerUnreachable(crate::types::ServerId),
     OlderMetaserver(u16),
-    DatabaseCount,
+    /// The namespace must have at least so many.
+    DatabaseCount(u8),
     ParametersTooLarge,
 }
 
@@ -126,9 +138,9 @@ impl NamespaceOptions {
     fn check(&self) -> Result<(), NamespaceError> {
         let parameters = self.parameters.iter().map(|(name, value)| name.len() + value.len());
         Err(if self.databases == 0 {
-            NamespaceError::DatabaseCount
+            NamespaceError::DatabaseCount(1)
         } else if self.cache_databases.last().is_some_and(|last| *last >= self.databases) {
-            NamespaceError::NoSuchDatabase
+            NamespaceError::NoSuchDatabase(self.databases)
         } else if parameters.sum::<usize>() > NamespaceOptions::PARAMETER_BYTES_MAX {
             NamespaceError::ParametersTooLarge
         } else {
@@ -146,6 +158,12 @@ impl NamespaceOptions {
 impl Namespace {
     pub const NAME_BYTES_MAX: usize = 63;
     pub const PASSWORDS_MAX: usize = 2;
+
+    /// The name of the copy that a reshard fills, until that replaces the `original`.
+    #[must_use]
+    pub fn copy_name(original: NamespacePrefix) -> String {
+        format!("reshard-{}", original.id())
+    }
 
     /// A name is a Redis user, and needs no escaping in a URL.
     ///
@@ -174,6 +192,18 @@ impl Namespaces {
         self.live.iter().find(|(_, it)| it.name == name).map(|(prefix, it)| (*prefix, it))
     }
 
+    /// The live namespace that has this ID, or that has replaced the one with this ID.
+    #[must_use]
+    pub fn successor_of(&self, mut id: NamespaceId) -> Option<NamespacePrefix> {
+        for _ in 0..self.deleted.len() {
+            let Some((_, deletion)) = self.deleted.iter().find(|(it, _)| it.id() == id) else {
+                break;
+            };
+            id = deletion.successor?.id();
+        }
+        self.live.keys().find(|prefix| prefix.id() == id).copied()
+    }
+
     /// The cache databases of all namespaces. They have no sizes of their own.
     pub fn cache_rules(&self) -> impl Iterator<Item = (Key, CacheRule)> {
         let prefixes = self.live.iter().flat_map(|(prefix, it)| it.options.cache_prefixes(*prefix));
@@ -187,13 +217,15 @@ impl Namespaces {
     pub fn apply(
         &mut self,
         change: NamespaceChange,
+        unix_ms: u64,
         place: impl FnOnce(&Namespaces) -> KeySet,
     ) -> Result<(), NamespaceError> {
+        let deletion = NamespaceDeletion { unix_ms, successor: None };
         let (prefix, namespace) = match change {
             NamespaceChange::Create { id, .. } if self.live.keys().any(|it| it.id() == id) => {
                 return Ok(());
             }
-            NamespaceChange::Create { id, .. } if self.deleted.iter().any(|it| it.id() == id) => {
+            NamespaceChange::Create { id, .. } if self.deleted.keys().any(|it| it.id() == id) => {
                 return Err(NamespaceError::Deleted);
             }
             NamespaceChange::Create { .. } if self.live.len() >= Namespaces::COUNT_MAX => {
@@ -202,32 +234,36 @@ impl Namespaces {
             NamespaceChange::Create { id, is_sharded, namespace } => {
                 (NamespacePrefix::new(id, (!is_sharded).then(|| place(self))), namespace)
             }
-            NamespaceChange::Update { prefix, namespace } => {
+            NamespaceChange::Update { prefix, mut namespace } => {
                 let current = self.live.get(&prefix).ok_or(NamespaceError::Deleted)?;
+                namespace.options.parameters.clone_from(&current.options.parameters);
                 let is_next = current.revision.checked_add(1) == Some(namespace.revision);
                 if !is_next && *current != namespace {
                     return Err(NamespaceError::Conflict);
                 }
                 if namespace.options.databases < current.options.databases {
-                    return Err(NamespaceError::DatabaseCount);
+                    return Err(NamespaceError::DatabaseCount(current.options.databases));
                 }
                 (prefix, namespace)
             }
-            NamespaceChange::DeleteCopy { prefix, name }
-                if self.live.get(&prefix).is_none_or(|copy| copy.name != name) =>
-            {
+            NamespaceChange::Delete { prefix } => {
+                self.delete(prefix, deletion);
+                return self.apply(
+                    NamespaceChange::DeleteCopy { original: prefix },
+                    unix_ms,
+                    place,
+                );
+            }
+            NamespaceChange::DeleteCopy { original } => {
+                if let Some((copy, _)) = self.named(&Namespace::copy_name(original)) {
+                    self.delete(copy, deletion);
+                }
                 return Ok(());
             }
-            NamespaceChange::Delete { prefix } | NamespaceChange::DeleteCopy { prefix, .. } => {
-                self.deleted.extend(self.live.remove(&prefix).map(|_| prefix));
-                return Ok(());
-            }
-            NamespaceChange::Replace { old, new } => return self.replace(old, new),
+            NamespaceChange::Replace { old, new } => return self.replace(old, new, unix_ms),
             NamespaceChange::Configure { prefix, parameters } => {
-                let current = self.live.get(&prefix).ok_or(NamespaceError::Deleted)?;
-                let mut next = current.clone();
+                let mut next = self.live.get(&prefix).ok_or(NamespaceError::Deleted)?.clone();
                 next.options.parameters.extend(parameters);
-                next.revision = next.revision.saturating_add((next != *current).into());
                 (prefix, next)
             }
         };
@@ -236,19 +272,26 @@ impl Namespaces {
         Ok(())
     }
 
+    fn delete(&mut self, prefix: NamespacePrefix, deletion: NamespaceDeletion) {
+        self.deleted.extend(self.live.remove(&prefix).map(|_| (prefix, deletion)));
+    }
+
     fn replace(
         &mut self,
         old: NamespacePrefix,
         new: NamespacePrefix,
+        unix_ms: u64,
     ) -> Result<(), NamespaceError> {
-        let revision = self.live.get(&new).ok_or(NamespaceError::Deleted)?.revision;
-        let Some(mut moved) = self.live.get(&old).cloned() else { return Ok(()) };
+        if self.deleted.get(&old).is_some_and(|deletion| deletion.successor == Some(new)) {
+            return Ok(());
+        }
+        let both = self.live.get(&old).cloned().zip(self.live.get(&new));
+        let (mut moved, copy) = both.ok_or(NamespaceError::Deleted)?;
         if !std::mem::take(&mut moved.options.is_offline) || old == new {
             return Err(NamespaceError::Conflict);
         }
-        moved.revision = moved.revision.max(revision).saturating_add(1);
-        self.live.remove(&old);
-        self.deleted.insert(old);
+        moved.revision = moved.revision.max(copy.revision).saturating_add(1);
+        self.delete(old, NamespaceDeletion { unix_ms, successor: Some(new) });
         self.live.insert(new, moved);
         Ok(())
     }
@@ -273,14 +316,16 @@ impl Namespaces {
     pub fn merge(&mut self, other: &Namespaces) -> bool {
         let before = self.clone();
         if planted(Mutant::DeletedNamespaceReturns) {
-            self.deleted.retain(|prefix| !other.live.contains_key(prefix));
+            self.deleted.retain(|prefix, _| !other.live.contains_key(prefix));
         }
-        self.deleted.extend(&other.deleted);
-        self.live.retain(|prefix, _| !self.deleted.contains(prefix));
+        for (prefix, deletion) in &other.deleted {
+            self.deleted.entry(*prefix).or_insert(*deletion);
+        }
+        self.live.retain(|prefix, _| !self.deleted.contains_key(prefix));
         for (&prefix, theirs) in &other.live {
             let is_newer = self.live.get(&prefix).is_none_or(|it| it.revision < theirs.revision)
                 || planted(Mutant::OlderNamespaceWins);
-            if is_newer && !self.deleted.contains(&prefix) {
+            if is_newer && !self.deleted.contains_key(&prefix) {
                 self.live.insert(prefix, self.without_collisions(prefix, theirs.clone()));
             }
         }
@@ -325,11 +370,12 @@ impl fmt::Display for NamespaceError {
             NamespaceError::NameTaken => f.write_str("a namespace with this name exists already"),
             NamespaceError::PasswordTaken => f.write_str("another namespace has this password"),
             NamespaceError::PasswordCount => f.write_str("a namespace has one or two passwords"),
-            NamespaceError::NoSuchDatabase => {
-                f.write_str("the namespace lacks a cache database; raise --databases")
-            }
-            NamespaceError::DatabaseCount => {
-                f.write_str("a namespace has at least one database, and cannot lose any")
+            NamespaceError::NoSuchDatabase(count) => write!(
+                f,
+                "a cache database must be below {count}, which is the namespace's --databases"
+            ),
+            NamespaceError::DatabaseCount(count) => {
+                write!(f, "the number of databases cannot be lowered below {count}")
             }
             NamespaceError::ParametersTooLarge => f.write_str("the parameters are too large"),
             NamespaceError::TooMany => {
@@ -365,7 +411,13 @@ pub(crate) mod tests {
 
     pub(crate) fn namespace(name: &str, password: u8) -> Namespace {
         let passwords = vec![PasswordHash([password; 32])];
-        Namespace { name: name.to_owned(), revision: 0, options: Default::default(), passwords }
+        Namespace {
+            name: name.to_owned(),
+            revision: 0,
+            options: Default::default(),
+            passwords,
+            declared_password: None,
+        }
     }
 
     pub(crate) fn prefix(id: u8) -> NamespacePrefix {
@@ -373,11 +425,37 @@ pub(crate) mod tests {
     }
 
     fn apply(all: &mut Namespaces, change: NamespaceChange) -> Result<(), NamespaceError> {
-        all.apply(change, |_| KeySet(1))
+        all.apply(change, 0, |_| KeySet(1))
     }
 
     fn create(all: &mut Namespaces, id: u8, namespace: Namespace) -> Result<(), NamespaceError> {
         apply(all, NamespaceChange::Create { id: prefix(id).id(), is_sharded: false, namespace })
+    }
+
+    #[test]
+    fn a_copy_replaces_only_an_offline_original_and_is_deleted_only_before_that() {
+        let [old, new] = [1, 2].map(prefix);
+        let mut all = Namespaces::default();
+        assert_eq!(create(&mut all, 1, namespace("shop", 1)), Ok(()));
+        assert_eq!(create(&mut all, 2, namespace(&Namespace::copy_name(old), 2)), Ok(()));
+        let replace = |all: &mut Namespaces| apply(all, NamespaceChange::Replace { old, new });
+        assert_eq!(replace(&mut all), Err(NamespaceError::Conflict));
+
+        let mut deleted = all.clone();
+        assert_eq!(apply(&mut deleted, NamespaceChange::Delete { prefix: old }), Ok(()));
+        assert_eq!((deleted.live.len(), replace(&mut deleted)), (0, Err(NamespaceError::Deleted)));
+
+        // The application's change does not conflict with the administrator's.
+        let parameters = ConfigParameters::from([("hz".to_owned(), "1".to_owned())]);
+        let change = NamespaceChange::Configure { prefix: old, parameters: parameters.clone() };
+        assert_eq!(apply(&mut all, change), Ok(()));
+        let mut namespace = Namespace { revision: 1, ..namespace("shop", 1) };
+        namespace.options.is_offline = true;
+        assert_eq!(apply(&mut all, NamespaceChange::Update { prefix: old, namespace }), Ok(()));
+        assert_eq!([replace(&mut all), replace(&mut all)], [Ok(()); 2]);
+        assert_eq!(apply(&mut all, NamespaceChange::DeleteCopy { original: old }), Ok(()));
+        assert_eq!(all.successor_of(old.id()), Some(new));
+        assert_eq!(all.live[&new].options, NamespaceOptions { parameters, ..Default::default() });
     }
 
     #[test]

@@ -19,8 +19,8 @@ pub fn error_reply(error: &(impl Clone + Into<EngineError>)) -> RespReply {
 
 fn failure_reply(error: &Error) -> RespReply {
     let failure = match error.kind() {
-        ErrorKind::PermissionDenied => Failure::Denied(error.to_string()),
         _ if !error.had_no_effect() => Failure::Unknown(error.to_string()),
+        ErrorKind::PermissionDenied => Failure::Denied(error.to_string()),
         ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Failure::OutOfSpace(error.to_string()),

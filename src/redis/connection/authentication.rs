@@ -21,7 +21,18 @@ use crate::state::shared::SharedSidecar;
 use crate::state::users::{DEFAULT_USER, SharedUser};
 
 impl RespConnection {
+    /// Libraries pipeline their commands behind `AUTH`. If a namespace was meant and the login has
+    /// failed, those must not run in the shared keyspace.
     pub(super) async fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+        let result = self.log_in(args).await;
+        let is_default = Arc::ptr_eq(&self.server.user, &self.server.shared.default_user);
+        if result.is_err() && is_default && args.last().is_some_and(|it| is_for_namespace(it)) {
+            self.socket.needs_auth = true;
+        }
+        result
+    }
+
+    async fn log_in(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         let shared = self.server.shared.clone();
         let (name, given) = match args {
             [password] => (None, password),
@@ -34,7 +45,7 @@ impl RespConnection {
                 let found = Box::pin(self.server.log_in(name, &password)).await?;
                 found.map(|(user, login)| (user, Some(login)))
             }
-            _ if shared.options.needs_auth() => None,
+            _ if shared.options.needs_auth() || is_for_namespace(given) => None,
             _ if name.is_none() => {
                 return Err(RespReply::error(
                     "ERR AUTH <password> called without any password configured for the default \
@@ -93,6 +104,12 @@ impl RespConnection {
         self.socket.move_to(&server);
         self.server = server;
     }
+}
+
+/// Also recognizes a password with the quotes or spaces of a configuration file around it.
+fn is_for_namespace(password: &[u8]) -> bool {
+    let prefix = NamespacePassword::PREFIX.as_bytes();
+    password.windows(prefix.len()).any(|bytes| bytes == prefix)
 }
 
 /// The user of `--resp-password-file` or `--resp-users` with this password.

@@ -31,12 +31,14 @@ use std::time::Duration;
 use tandem_client::Session;
 use tandem_client::engine::Recipient;
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_session::pipeline::ConnectionId;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::execution::runner::{CommandRunner, InfoSource};
 use crate::pubsub::PushMessage;
+use crate::resp::failure::Failure;
 use crate::resp::parser::ProtocolError;
 use crate::resp::reply::RespReply;
 use crate::state::clients::ClientRecord;
@@ -227,6 +229,12 @@ impl RespConnection {
         socket.is_closing |= socket.record.is_killed();
         match messages {
             Ok(()) => subscriptions.buffer_messages(socket, MESSAGE_BUFFER_BYTES),
+            // The client learns the cause when it logs in again.
+            Err(RespReply::Error(Failure::Denied(_)))
+                if server.user.keyspace() != Keyspace::Shared =>
+            {
+                socket.abort();
+            }
             Err(error) if is_sent => socket.close_with(error),
             Err(_) => socket.abort(),
         }

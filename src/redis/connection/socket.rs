@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tandem_client::engine::RecipientGuard;
 use tandem_os::clock;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::time::Time;
 
 use super::input::ConnectionReader;
@@ -226,14 +227,30 @@ impl ClientSocket {
         self.tracking.is_some() && self.version == RespVersion::Resp3
     }
 
-    /// Adds the causes that `client::Error` does not carry: a revoked certificate to `NOPERM`, and
-    /// the unreachable servers to `TRYAGAIN` and `UNCERTAIN`.
+    /// Adds the causes that `client::Error` does not carry: a revoked certificate to `NOPERM`, the
+    /// unreachable servers to `TRYAGAIN` and `UNCERTAIN`, and the state of a namespace.
     fn explain_error(&self, mut reply: RespReply) -> RespReply {
         match &mut reply {
             RespReply::Error(Failure::Denied(cause)) => {
                 if let Some(reason) = self.server.cluster.client.revocation() {
                     *cause = format!("access denied: {reason}");
+                } else if self.server.user.keyspace() != Keyspace::Shared {
+                    let name = &self.server.user.name;
+                    return RespReply::no_effect(format!(
+                        "the namespace {name} is offline or deleted, or this password is retired"
+                    ));
                 }
+            }
+            RespReply::Error(Failure::OutOfSpace(cause))
+                if let Some(options) = &*self.server.cluster.user().namespace.read()
+                    && let Some(bytes_max) = options.bytes_max
+                    && cause.contains(tandem_client::QUOTA_EXCEEDED) =>
+            {
+                let name = &self.server.user.name;
+                *cause = format!(
+                    "command not allowed when used memory > 'maxmemory' ({bytes_max} bytes); delete \
+                     keys, or raise the size of the namespace: tandem namespace set {name} --size"
+                );
             }
             RespReply::Error(Failure::NoEffect(cause) | Failure::Unknown(cause)) => {
                 let workers = self.server.shared.unreachable_workers();

@@ -100,6 +100,9 @@ fn parameters(server: &RespServer) -> ConfigParameters {
         add(name, &assigned.values.get(*name).map_or(*default, String::as_str));
     }
     add("databases", &server.cluster.user().database_count());
+    if let Some(options) = &*server.cluster.user().namespace.read() {
+        add("maxmemory", &options.bytes_max.unwrap_or(0));
+    }
     add("maxclients", &server.cluster.options.clients_max);
     add("proto-max-bulk-len", &server.cluster.value_bytes_max());
     add(KEEPALIVE, &server.shared.keepalive_seconds.load(Relaxed));

@@ -18,9 +18,12 @@ const SWITCH_CHANNEL: &str = "+switch-master";
 /// The channels and patterns of one connection.
 const SUBSCRIPTIONS_MAX: usize = 32;
 
+/// The names of services that are remembered.
+const REQUESTED_MAX: usize = 64;
+
 #[derive(Clone, Debug)]
 pub struct SentinelOptions {
-    /// The services in `SENTINEL MASTERS` and in `+switch-master`. A client may ask for any name.
+    /// The services in `SENTINEL MASTERS`. A client may ask for any name.
     pub services: Vec<String>,
     /// `None` announces the address at which a client has reached the Sentinel port.
     pub announced_host: Option<String>,
@@ -28,12 +31,13 @@ pub struct SentinelOptions {
     pub announced_port: Option<u16>,
 }
 
-/// What a sidecar knows about the cluster.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SentinelHealth {
-    pub reaches_cluster: bool,
+/// What the connections share.
+#[derive(Debug, Default)]
+pub struct SentinelFacts {
     /// The hosts that run a server. Each of them usually runs a sidecar too.
     pub hosts: usize,
+    /// The services that clients have asked for. Some ignore the messages about any other name.
+    requested: BTreeSet<String>,
 }
 
 /// One connection to the Sentinel port.
@@ -62,11 +66,11 @@ impl SentinelSession {
     }
 
     /// The replies to a command. `args` is not empty.
-    pub fn run(&mut self, args: &[Bytes], health: SentinelHealth) -> Vec<RespReply> {
+    pub fn run(&mut self, args: &[Bytes], facts: &mut SentinelFacts) -> Vec<RespReply> {
         let name = quoted(&args[0]).to_lowercase();
         let is_subscriber = self.version == RespVersion::Resp2 && !self.subscriptions.is_empty();
         let reply = match (name.as_str(), &args[1..]) {
-            ("sentinel", [command, rest @ ..]) => self.sentinel(command, rest, health),
+            ("sentinel", [command, rest @ ..]) => self.sentinel(command, rest, facts),
             ("subscribe" | "psubscribe", names @ [_, ..])
             | ("unsubscribe" | "punsubscribe", names) => return self.subscribe(&name, names),
             ("ping", rest @ ([] | [_])) if is_subscriber => {
@@ -79,7 +83,7 @@ impl SentinelSession {
                 let services = RespReply::array(self.services.iter().map(RespReply::bulk));
                 RespReply::array([RespReply::bulk("sentinel"), services])
             }
-            ("info", _) => self.info(health),
+            ("info", _) => self.info(facts),
             ("client", [command]) if is_keyword(command, "id") => RespReply::Integer(1),
             ("auth" | "client", [_, ..]) => RespReply::OK,
             ("quit", _) => {
@@ -98,7 +102,7 @@ impl SentinelSession {
     }
 
     /// The messages that make subscribers reconnect, because `lost_host` has failed.
-    pub fn on_host_lost(&self, lost_host: &str) -> Vec<RespReply> {
+    pub fn on_host_lost(&self, lost_host: &str, facts: &SentinelFacts) -> Vec<RespReply> {
         let SentinelSession { host, port, .. } = self;
         let mut messages = Vec::new();
         for (is_pattern, name) in &self.subscriptions {
@@ -109,7 +113,7 @@ impl SentinelSession {
             } else {
                 continue;
             };
-            for service in &self.services {
+            for service in BTreeSet::from_iter(self.services.iter().chain(&facts.requested)) {
                 let text = format!("{service} {lost_host} {port} {host} {port}");
                 let body = [RespReply::bulk(SWITCH_CHANNEL), RespReply::bulk(text)];
                 messages.push(RespReply::Push([&header[..], &body].concat()));
@@ -118,24 +122,26 @@ impl SentinelSession {
         messages
     }
 
-    fn sentinel(&self, command: &[u8], args: &[Bytes], health: SentinelHealth) -> RespReply {
+    fn sentinel(&self, command: &[u8], args: &[Bytes], facts: &mut SentinelFacts) -> RespReply {
         let command = quoted(command).to_lowercase();
+        if let [service] = args
+            && facts.requested.len() < REQUESTED_MAX
+            && service.iter().all(u8::is_ascii_graphic)
+        {
+            facts.requested.insert(quoted(service).to_string());
+        }
         match (command.as_str(), args) {
             ("get-master-addr-by-name" | "get-primary-addr-by-name", [_]) => {
-                if !health.reaches_cluster {
-                    return RespReply::NullArray;
-                }
                 RespReply::array([&self.host, &self.port.to_string()].map(RespReply::bulk))
             }
             ("masters" | "primaries", []) => {
-                RespReply::array(self.services.iter().map(|name| self.describe(name, health)))
+                RespReply::array(self.services.iter().map(|name| self.describe(name, facts)))
             }
-            ("master" | "primary", [name]) => self.describe(&quoted(name), health),
+            ("master" | "primary", [name]) => self.describe(&quoted(name), facts),
             // A client keeps the addresses that it was configured with, and reads from the primary.
             ("replicas" | "slaves" | "sentinels", [_]) => RespReply::array([]),
             ("myid", []) => RespReply::bulk(&self.run_id),
-            ("ckquorum", [_]) if health.reaches_cluster => RespReply::OK,
-            ("ckquorum", [_]) => RespReply::error("NOQUORUM this sidecar cannot reach the cluster"),
+            ("ckquorum", [_]) => RespReply::OK,
             _ => RespReply::error(format!(
                 "ERR unknown subcommand or wrong number of arguments for 'sentinel|{command}'. \
                  Tandem fails over by itself, and answers only the commands that find a server"
@@ -143,15 +149,14 @@ impl SentinelSession {
         }
     }
 
-    fn describe(&self, service: &str, health: SentinelHealth) -> RespReply {
-        let flags = if health.reaches_cluster { "master" } else { "s_down,master" };
-        let (port, others) = (self.port.to_string(), health.hosts.saturating_sub(1).to_string());
+    fn describe(&self, service: &str, facts: &SentinelFacts) -> RespReply {
+        let (port, others) = (self.port.to_string(), facts.hosts.saturating_sub(1).to_string());
         let fields = [
             ("name", service),
             ("ip", &self.host),
             ("port", &port),
             ("runid", &self.run_id),
-            ("flags", flags),
+            ("flags", "master"),
             ("role-reported", "master"),
             ("num-slaves", "0"),
             ("num-other-sentinels", &others),
@@ -160,16 +165,15 @@ impl SentinelSession {
         RespReply::fields(fields.map(|(name, value)| (name, RespReply::bulk(value))))
     }
 
-    fn info(&self, health: SentinelHealth) -> RespReply {
+    fn info(&self, facts: &SentinelFacts) -> RespReply {
         let SentinelSession { host, port, run_id, services, .. } = self;
-        let status = if health.reaches_cluster { "ok" } else { "sdown" };
         let mut lines = vec![
             format!("# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel"),
             format!("run_id:{run_id}\r\n\r\n# Sentinel\r\nsentinel_masters:{}", services.len()),
         ];
         lines.extend(services.iter().enumerate().map(|(index, name)| {
-            let counts = format!("slaves=0,sentinels={}", health.hosts);
-            format!("master{index}:name={name},status={status},address={host}:{port},{counts}")
+            let counts = format!("slaves=0,sentinels={}", facts.hosts);
+            format!("master{index}:name={name},status=ok,address={host}:{port},{counts}")
         }));
         RespReply::Verbatim { format: *b"txt", text: (lines.join("\r\n") + "\r\n").into() }
     }

@@ -1,6 +1,6 @@
 //! The Sentinel port: its connections, and the checks that decide what they are answered.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::accept::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT, enable_keepalive};
-use crate::introspection::sentinel::{SentinelHealth, SentinelOptions, SentinelSession};
+use crate::introspection::sentinel::{SentinelFacts, SentinelOptions, SentinelSession};
 use crate::resp::parser::{ProtocolError, RequestLimits, RequestParser, RespRequest};
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
@@ -44,7 +44,10 @@ const TLS_RECORD: u8 = 0x16;
 struct SentinelPort {
     sidecar: Arc<SharedSidecar>,
     options: SentinelOptions,
-    health: Cell<SentinelHealth>,
+    facts: RefCell<SentinelFacts>,
+    /// While it is false, the port has no connections. Some libraries ask another Sentinel only
+    /// after a connection has failed.
+    reaches_cluster: watch::Sender<bool>,
     /// The host that has failed last.
     lost_host: watch::Sender<String>,
     connections: Cell<usize>,
@@ -53,8 +56,15 @@ struct SentinelPort {
 impl SharedSidecar {
     /// Serves the clients of Redis Sentinel forever, on the calling thread.
     pub async fn serve_sentinel(self: Arc<Self>, socket: TcpListener, options: SentinelOptions) {
-        let (health, lost_host, connections) = Default::default();
-        let port = Rc::new(SentinelPort { sidecar: self, options, health, lost_host, connections });
+        let (facts, reaches_cluster, lost_host, connections) = Default::default();
+        let port = Rc::new(SentinelPort {
+            sidecar: self,
+            options,
+            facts,
+            reaches_cluster,
+            lost_host,
+            connections,
+        });
         join3(port.clone().accept(socket), port.follow_readiness(), port.follow_hosts()).await;
     }
 }
@@ -74,8 +84,13 @@ impl SentinelPort {
             self.connections.update(|count| count + 1);
             let port = self.clone();
             spawn_local(async move {
-                if let Err(error) = port.serve(stream).await {
-                    tracing::debug!("a Sentinel connection failed: {error}");
+                let mut reaches_cluster = port.reaches_cluster.subscribe();
+                tokio::select! {
+                    biased;
+                    _ = reaches_cluster.wait_for(|reaches| !reaches) => {}
+                    result = port.serve(stream) => if let Err(error) = result {
+                        tracing::debug!("a Sentinel connection failed: {error}");
+                    },
                 }
                 port.connections.update(|count| count - 1);
             });
@@ -110,8 +125,8 @@ impl SentinelPort {
                     0 => return Ok(()),
                     _ => self.answer(&mut session, &mut parser, &mut output),
                 },
-                Ok(()) = lost_host.changed() => if self.health.get().reaches_cluster {
-                    for message in session.on_host_lost(&lost_host.borrow()) {
+                Ok(()) = lost_host.changed() => {
+                    for message in session.on_host_lost(&lost_host.borrow(), &self.facts.borrow()) {
                         message.write(session.version, &mut output);
                     }
                 },
@@ -132,7 +147,9 @@ impl SentinelPort {
         while !session.has_quit {
             let replies = match parser.next() {
                 Ok(None) => return,
-                Ok(Some(RespRequest::Command(args))) => session.run(&args, self.health.get()),
+                Ok(Some(RespRequest::Command(args))) => {
+                    session.run(&args, &mut self.facts.borrow_mut())
+                }
                 Ok(Some(RespRequest::TooLong)) => vec![RespReply::error("ERR argument too long")],
                 Err(ProtocolError(message)) => {
                     session.has_quit = true;
@@ -152,9 +169,7 @@ impl SentinelPort {
                 ready_at = Some(clock::now());
             }
             let reaches_cluster = ready_at.is_some_and(|at| clock::now().since(at) < DOWN_AFTER);
-            let before =
-                self.health.replace(SentinelHealth { reaches_cluster, ..self.health.get() });
-            if before.reaches_cluster && !reaches_cluster {
+            if self.reaches_cluster.send_replace(reaches_cluster) && !reaches_cluster {
                 tracing::warn!("no primary responds; sending the Redis clients to other sidecars");
                 let close = |server: &RespServer| {
                     server.registry.all().iter().for_each(|client| server.registry.kill(client));
@@ -173,7 +188,7 @@ impl SentinelPort {
                 if let Some(lost) = known.difference(&hosts).next() {
                     self.lost_host.send_replace(lost.to_string());
                 }
-                self.health.update(|health| SentinelHealth { hosts: hosts.len(), ..health });
+                self.facts.borrow_mut().hosts = hosts.len();
                 known = hosts;
             }
             sleep(CHECK_INTERVAL).await;

@@ -266,7 +266,7 @@ async fn refresh(shared: &SharedSidecar, table: &NamespaceTable, client: &Client
         };
         let Some(known_version) = oldest else { continue };
         let request = NamespaceRequest::List { known_version };
-        let Ok(NamespaceAnswer::List { version, namespaces }) =
+        let Ok(NamespaceAnswer::List { version, namespaces, .. }) =
             client.ask_about_namespaces(request, REFRESH_INTERVAL).await
         else {
             continue;

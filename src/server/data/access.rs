@@ -18,8 +18,8 @@ use tandem_protocol::database::is_functions_key;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
 use tandem_protocol::message::{
-    Access, ClusterAnswer, Command, FEATURE_NAMESPACES, Grant, KeyRules, NamespaceRequest, Refusal,
-    Request, Step,
+    Access, ClusterAnswer, Command, FEATURE_NAMESPACES, Grant, KeyRules, NamespaceFullness,
+    NamespaceRequest, Refusal, Request, Step,
 };
 use tandem_protocol::settings::{CacheRules, ConnectionLogins, NamespaceDirectory};
 use tandem_protocol::time::{Span, Time};
@@ -42,7 +42,7 @@ pub struct AccessSnapshot {
     pub keys: KeyRules,
     pub caches: CacheRules,
     pub namespaces: Arc<NamespaceDirectory>,
-    full_namespaces: BTreeSet<NamespacePrefix>,
+    full_namespaces: BTreeMap<NamespacePrefix, NamespaceFullness>,
     /// The clients that have reached their storage quota.
     over_quota: BTreeSet<String>,
     used: Arc<Mutex<BTreeMap<String, Arc<ClientRateLimiters>>>>,
@@ -101,7 +101,7 @@ impl AccessControl {
         self.0.send_modify(|rules| Arc::make_mut(rules).namespaces = Arc::new(namespaces));
     }
 
-    pub fn set_full_namespaces(&self, full: BTreeSet<NamespacePrefix>) {
+    pub fn set_full_namespaces(&self, full: BTreeMap<NamespacePrefix, NamespaceFullness>) {
         self.0.send_if_modified(|rules| {
             let is_changed = rules.full_namespaces != full;
             if is_changed {
@@ -146,6 +146,39 @@ impl AccessControl {
             used: Arc::default(),
             sent: 0,
             is_refusal_logged: false,
+        }
+    }
+}
+
+/// What a request does to a namespace.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum KeyUse {
+    Read,
+    /// It adds no data, or only changes functions: deleting one stores the others again.
+    Write,
+    /// It adds data, and takes elements from a queue.
+    Drain,
+    Store,
+}
+
+impl KeyUse {
+    fn of(command: &Command) -> KeyUse {
+        if !command.stores() || !command.any_key(|key| !is_functions_key(key)) {
+            if command.is_write() { KeyUse::Write } else { KeyUse::Read }
+        } else if matches!(command, Command::Batch(it) if it.batch.is_draining()) {
+            KeyUse::Drain
+        } else {
+            KeyUse::Store
+        }
+    }
+
+    fn of_step(step: &Step) -> KeyUse {
+        if step.stores() && !is_functions_key(&step.key) {
+            KeyUse::Store
+        } else if step.is_write() {
+            KeyUse::Write
+        } else {
+            KeyUse::Read
         }
     }
 }
@@ -212,7 +245,6 @@ impl Authorizer {
     }
 
     /// In a namespace, its password and its size apply instead of the client's prefixes and quota.
-    /// The size does not restrict functions, because deleting one stores the others again.
     fn check_keyspace(
         &self,
         connection: &QuicConnection,
@@ -227,19 +259,16 @@ impl Authorizer {
                 return Err(Refusal::Unsupported);
             }
             if is_client {
-                self.logins.borrow_mut().on_rows_requested();
+                self.logins.borrow_mut().on_rows_requested(&self.current.namespaces)?;
             }
         }
         match command.keyspace() {
-            Some(keyspace) => {
-                let stores = || command.stores() && command.any_key(|key| !is_functions_key(key));
-                self.check_in(keyspace, stores).map(|()| keyspace)
-            }
+            Some(keyspace) => self.check_in(keyspace, || KeyUse::of(command)).map(|()| keyspace),
             None if is_client => Err(Refusal::PermissionDenied),
             None => {
                 let mut checked = Ok(());
                 let is_refused = command.any_key(|key| {
-                    checked = self.check_in(Keyspace::of(key), || false);
+                    checked = self.check_in(Keyspace::of(key), || KeyUse::of(command));
                     checked.is_err()
                 });
                 debug_assert_eq!(is_refused, checked.is_err());
@@ -249,13 +278,27 @@ impl Authorizer {
     }
 
     #[inline]
-    fn check_in(&self, keyspace: Keyspace, stores: impl FnOnce() -> bool) -> Result<(), Refusal> {
+    fn check_in(
+        &self,
+        keyspace: Keyspace,
+        key_use: impl FnOnce() -> KeyUse,
+    ) -> Result<(), Refusal> {
         let (Keyspace::Namespace(prefix), false) = (keyspace, self.is_server) else {
             return Ok(());
         };
         self.logins.borrow().check(&self.current.namespaces, prefix)?;
-        let is_full = self.name.is_some() && self.current.full_namespaces.contains(&prefix);
-        if is_full && stores() { Err(Refusal::QuotaExceeded) } else { Ok(()) }
+        if self.name.is_none() {
+            // A reshard reads the namespace, and would miss a later write.
+            let is_refused =
+                self.current.namespaces.is_offline(prefix) && key_use() != KeyUse::Read;
+            return if is_refused { Err(Refusal::PermissionDenied) } else { Ok(()) };
+        }
+        match self.current.full_namespaces.get(&prefix).map(|fullness| (fullness, key_use())) {
+            Some((_, KeyUse::Store) | (NamespaceFullness::Exhausted, KeyUse::Drain)) => {
+                Err(Refusal::QuotaExceeded)
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn answer(&mut self, request: &NamespaceRequest) -> ClusterAnswer {
@@ -267,8 +310,10 @@ impl Authorizer {
     /// against the rate limit, which then delays the client's next requests.
     pub fn admit_steps(&mut self, steps: &[Step]) -> bool {
         self.refresh();
-        let stores = |step: &Step| step.stores() && !is_functions_key(&step.key);
-        if steps.iter().any(|it| self.check_in(Keyspace::of(&it.key), || stores(it)).is_err()) {
+        if steps
+            .iter()
+            .any(|it| self.check_in(Keyspace::of(&it.key), || KeyUse::of_step(it)).is_err())
+        {
             return false;
         }
         let Some(grant) = &self.grant else { return true };
@@ -318,8 +363,8 @@ pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
                     logins.borrow().is_locked_out(&before.namespaces, &now.namespaces)
                 };
                 it.identity().role == IdentityRole::Client
-                    && (grant(&now, it.identity()).takes_from(&grant(&before, it.identity()))
-                        || runtime.logins.get(*link).is_some_and(is_locked_out))
+                    && grant(&now, it.identity()).takes_from(&grant(&before, it.identity()))
+                    || runtime.logins.get(*link).is_some_and(is_locked_out)
             };
             let over =
                 Vec::from_iter(runtime.clients.iter().filter(is_over).map(|it| it.1.clone()));

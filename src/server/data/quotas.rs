@@ -10,13 +10,15 @@ use std::time::Duration;
 
 use tandem_os::clock;
 use tandem_protocol::database::functions_key;
-use tandem_protocol::message::ToMeta;
+use tandem_protocol::message::{KeySetSizes, NamespaceReport, ToMeta};
 use tandem_protocol::settings::{CacheRules, Namespaces};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
+use tandem_replication::worker::Worker;
 
 use super::access::AccessControl;
 use super::eviction;
+use super::storage::namespace_usage::NamespaceUsage;
 use super::storage::usage::CountedBytes;
 use super::thread::WorkerDriver;
 
@@ -104,15 +106,9 @@ async fn follow(
         }
         driver.with(|machine, runtime| {
             let led = || machine.replicas().iter().filter(|it| it.is_primary()).map(|it| it.set());
-            if let Some(mut sizes) =
-                runtime.usage.namespaces.as_ref().map(|it| it.sizes(led(), namespaces))
-            {
-                for (prefix, removed) in machine.removed_keys() {
-                    if namespaces.live.contains_key(prefix) {
-                        sizes.entry(*prefix).or_default().removed = *removed;
-                    }
-                }
-                runtime.send_meta(&ToMeta::NamespaceSizes(Vec::from_iter(sizes)), false);
+            if let Some(usage) = &runtime.usage.namespaces {
+                let report = namespace_report(machine, usage, namespaces);
+                runtime.send_meta(&ToMeta::NamespaceSizes(report), false);
             }
             let sums = runtime.usage.sums(led());
             let under = |prefix: &Key| sums.get(prefix).copied().unwrap_or_default();
@@ -121,6 +117,24 @@ async fn follow(
             runtime.send_meta(&ToMeta::QuotaUsage(stored), false);
         });
         tokio::time::sleep(next.since(clock::now()).into()).await;
+    }
+}
+
+fn namespace_report(
+    machine: &Worker,
+    usage: &NamespaceUsage,
+    namespaces: &Namespaces,
+) -> NamespaceReport {
+    let led = machine.replicas().iter().filter(|it| it.is_primary() && usage.has_counted(it.set()));
+    let key_sets = led.map(|replica| KeySetSizes {
+        set: replica.set(),
+        epoch: replica.epoch(),
+        sizes: usage.sizes([replica.set()].into_iter(), namespaces).into_iter().collect(),
+    });
+    let removed = machine.removed_keys().iter().map(|(prefix, removed)| (*prefix, *removed));
+    NamespaceReport {
+        key_sets: key_sets.collect(),
+        removed: removed.filter(|(prefix, _)| namespaces.live.contains_key(prefix)).collect(),
     }
 }
 

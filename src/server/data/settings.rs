@@ -99,7 +99,7 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
         }
         let deleted = &current.namespaces.namespaces().deleted;
         if std::mem::replace(&mut deleted_count, deleted.len()) != deleted.len() {
-            driver.submit(WorkerInput::DeletedNamespaces(deleted.clone()));
+            driver.submit(WorkerInput::DeletedNamespaces(deleted.keys().copied().collect()));
         }
         if driver.with(|machine, _| *machine.key_rules() != current.keys) {
             driver.submit(WorkerInput::FromMeta(ToServer::Keys(current.keys.clone())));

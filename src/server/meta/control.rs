@@ -389,7 +389,7 @@ impl ConnectionHandler for ServerAcceptor {
             facts.transactions.on_disconnect(link);
             facts.integrity.on_disconnect(link);
             facts.activity.on_disconnect(link);
-            facts.namespaces.on_disconnect(clock::now(), link);
+            facts.namespaces.on_disconnect(link);
             tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.servers.remove(&link);

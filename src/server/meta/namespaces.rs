@@ -1,18 +1,24 @@
 //! Sums the sizes that workers report for each namespace, and decides which are full (rule 84).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tandem_protocol::keyspace::NamespacePrefix;
-use tandem_protocol::message::{NamespaceActivity, NamespaceSize, NamespaceStatus};
+use tandem_protocol::message::{
+    KeySetSizes, NamespaceActivity, NamespaceFullness, NamespaceReport, NamespaceSize,
+    NamespaceStatus,
+};
 use tandem_protocol::settings::NamespaceDirectory;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::LinkId;
+use tandem_protocol::types::{KeySet, LinkId};
 
 use super::settings::quotas::REPORT_GRACE;
 use crate::mutex::lock;
 
 type SizeReport = Vec<(NamespacePrefix, NamespaceSize)>;
+
+/// Consumers may add a tenth of a full namespace's size, and at least this much.
+const RESERVE_BYTES_MIN: u64 = 1 << 20;
 
 /// Clones share the state.
 #[derive(Clone, Default)]
@@ -21,12 +27,16 @@ pub struct NamespaceTracker(Arc<Mutex<TrackerState>>);
 #[derive(Default)]
 struct TrackerState {
     directory: Arc<NamespaceDirectory>,
-    /// The last report on each link.
-    reports: BTreeMap<LinkId, SizeReport>,
+    /// The last report from the latest epoch of each key set. It outlasts its link.
+    key_sets: BTreeMap<KeySet, (LinkId, KeySetSizes)>,
+    /// The counters of each link.
+    removed: BTreeMap<LinkId, SizeReport>,
     /// The sums of the reports.
     sizes: BTreeMap<NamespacePrefix, NamespaceSize>,
     /// `None` until that is known. Servers keep the previous metaserver's decision until then.
-    full: Option<BTreeSet<NamespacePrefix>>,
+    full: Option<BTreeMap<NamespacePrefix, NamespaceFullness>>,
+    /// The bytes that each full namespace had when it was found full.
+    filled_at: BTreeMap<NamespacePrefix, u64>,
     /// The sums may be too low before this time. `None` until the first report.
     settled_at: Option<Time>,
 }
@@ -47,36 +57,51 @@ impl NamespaceTracker {
     }
 
     /// Returns whether the set of full namespaces has changed.
-    pub fn on_report(&self, now: Time, link: LinkId, report: SizeReport) -> bool {
+    pub fn on_report(&self, now: Time, link: LinkId, report: NamespaceReport) -> bool {
         let mut state = lock(&self.0);
         state.settled_at.get_or_insert(now + REPORT_GRACE);
-        state.replace(link, report);
+        for new in report.key_sets {
+            if state.key_sets.get(&new.set).is_none_or(|(_, known)| known.epoch <= new.epoch) {
+                let sizes = new.sizes.clone();
+                let old = state.key_sets.insert(new.set, (link, new)).map(|(_, old)| old.sizes);
+                state.correct(&old.unwrap_or_default(), &sizes);
+            }
+        }
+        let counters =
+            |(prefix, removed)| (prefix, NamespaceSize { removed, ..Default::default() });
+        let removed = Vec::from_iter(report.removed.into_iter().map(counters));
+        let old = state.removed.insert(link, removed.clone());
+        state.correct(&old.unwrap_or_default(), &removed);
         state.evaluate(now)
     }
 
     /// A worker's part of what each sharded namespace must evict, in proportion to its caches.
     pub fn excess_at(&self, link: LinkId) -> Vec<(NamespacePrefix, u64)> {
         let state = lock(&self.0);
-        let part = |&(prefix, own): &(NamespacePrefix, NamespaceSize)| {
+        let part = |(prefix, own): (NamespacePrefix, NamespaceSize)| {
             let namespace = state.directory.namespaces().live.get(&prefix)?;
             let whole = state.size(prefix);
             let product =
                 u128::from(whole.excess(&namespace.options)) * u128::from(own.cache_bytes);
             (product > 0).then(|| (prefix, product.div_ceil(whole.cache_bytes.into()) as u64))
         };
-        let reported = state.reports.get(&link).into_iter().flatten();
-        reported.filter(|(prefix, _)| prefix.key_set().is_none()).filter_map(part).collect()
-    }
-
-    pub fn on_disconnect(&self, now: Time, link: LinkId) {
-        let mut state = lock(&self.0);
-        if state.reports.contains_key(&link) {
-            state.settled_at = Some(now + REPORT_GRACE);
-            state.replace(link, Vec::new());
+        let led = state.key_sets.values().filter(|(reporter, _)| *reporter == link);
+        let mut sums = BTreeMap::<_, NamespaceSize>::new();
+        for (prefix, size) in led.flat_map(|(_, report)| &report.sizes) {
+            if prefix.key_set().is_none() {
+                sums.entry(*prefix).and_modify(|sum| *sum = sum.plus(*size)).or_insert(*size);
+            }
         }
+        sums.into_iter().filter_map(part).collect()
     }
 
-    pub fn full(&self) -> Option<BTreeSet<NamespacePrefix>> {
+    pub fn on_disconnect(&self, link: LinkId) {
+        let mut state = lock(&self.0);
+        let old = state.removed.remove(&link);
+        state.correct(&old.unwrap_or_default(), &[]);
+    }
+
+    pub fn full(&self) -> Option<BTreeMap<NamespacePrefix, NamespaceFullness>> {
         lock(&self.0).full.clone()
     }
 
@@ -108,16 +133,20 @@ impl TrackerState {
         self.sizes.get(&prefix).copied().unwrap_or_default()
     }
 
-    fn replace(&mut self, link: LinkId, report: SizeReport) {
-        for (prefix, size) in self.reports.remove(&link).unwrap_or_default() {
-            self.sizes.entry(prefix).and_modify(|sum| *sum = sum.minus(size));
-        }
-        for &(prefix, size) in &report {
+    /// Replaces a part of the sums.
+    fn correct(
+        &mut self,
+        old: &[(NamespacePrefix, NamespaceSize)],
+        new: &[(NamespacePrefix, NamespaceSize)],
+    ) {
+        for &(prefix, size) in new {
             self.sizes.insert(prefix, self.size(prefix).plus(size));
         }
-        self.sizes.retain(|_, sum| *sum != NamespaceSize::default());
-        if !report.is_empty() {
-            self.reports.insert(link, report);
+        for &(prefix, size) in old {
+            self.sizes.insert(prefix, self.size(prefix).minus(size));
+            if self.sizes[&prefix] == NamespaceSize::default() {
+                self.sizes.remove(&prefix);
+            }
         }
     }
 
@@ -127,17 +156,33 @@ impl TrackerState {
         if self.directory.namespaces().is_unused() || !is_settled && self.full.is_none() {
             return false;
         }
-        let mut full = BTreeSet::new();
+        let (mut full, mut filled_at) = (BTreeMap::new(), BTreeMap::new());
         for (prefix, namespace) in &self.directory.namespaces().live {
-            let was_full = self.full.as_ref().is_some_and(|full| full.contains(prefix));
+            let was_full = self.full.as_ref().is_some_and(|full| full.contains_key(prefix));
             let is_full = self.size(*prefix).fills(&namespace.options) || was_full && !is_settled;
             match (was_full, is_full) {
                 (false, true) => tracing::warn!(namespace = namespace.name, "namespace is full"),
                 (true, false) => tracing::info!(namespace = namespace.name, "namespace has space"),
                 _ => {}
             }
-            full.extend(is_full.then_some(*prefix));
+            if is_full {
+                let (bytes, max) = (self.size(*prefix).kept_bytes(), namespace.options.bytes_max);
+                let start =
+                    self.filled_at.get(prefix).copied().filter(|_| is_settled).unwrap_or(bytes);
+                let reserve = RESERVE_BYTES_MIN.max(max.unwrap_or(0) / 10);
+                let has_reserve = bytes.saturating_sub(start) < reserve;
+                filled_at.insert(*prefix, start);
+                full.insert(
+                    *prefix,
+                    if has_reserve {
+                        NamespaceFullness::Full
+                    } else {
+                        NamespaceFullness::Exhausted
+                    },
+                );
+            }
         }
+        self.filled_at = filled_at;
         self.full.replace(full) != self.full
     }
 }
@@ -145,41 +190,51 @@ impl TrackerState {
 #[cfg(test)]
 mod tests {
     //! Goal: a namespace is full exactly while its data outside the caches exceeds its size.
-    //! Method: the reports of two workers, one of which disconnects.
+    //! Method: the reports of two key sets, one of which fails over.
 
     use tandem_protocol::keyspace::NamespaceId;
     use tandem_protocol::settings::{Namespace, NamespaceOptions, VersionedSettings};
+    use tandem_protocol::types::Epoch;
 
     use super::*;
 
     #[test]
-    fn a_missing_report_does_not_make_room() {
+    fn each_key_set_counts_once() {
         let prefix = NamespacePrefix::new(NamespaceId([1; 6]), None);
         let options = NamespaceOptions { bytes_max: Some(100), ..NamespaceOptions::default() };
-        let namespace = Namespace { name: "a".into(), revision: 0, options, passwords: Vec::new() };
+        let namespace = Namespace {
+            name: "a".into(),
+            revision: 0,
+            options,
+            passwords: Vec::new(),
+            declared_password: None,
+        };
         let mut settings = VersionedSettings::default();
         settings.namespaces.live.insert(prefix, namespace);
         let tracker = NamespaceTracker::default();
         tracker.on_settings(Time(0), Arc::new(NamespaceDirectory::new(&settings)));
-        let report = |now, link, bytes, cache_bytes| {
-            let size = NamespaceSize { bytes, cache_bytes, ..NamespaceSize::default() };
-            tracker.on_report(now, LinkId(link), vec![(prefix, size)]);
-            tracker.full().map(|full| full.len())
+        let report_of = |now, link, (set, epoch), bytes, cache_bytes| {
+            let sizes = vec![(prefix, NamespaceSize { bytes, cache_bytes, ..Default::default() })];
+            let key_sets = vec![KeySetSizes { set: KeySet(set), epoch: Epoch(epoch), sizes }];
+            tracker.on_report(now, LinkId(link), NamespaceReport { key_sets, removed: Vec::new() });
+            tracker.full().map(|full| full.get(&prefix).copied())
         };
+        assert_eq!(report_of(Time(0), 1, (1, 1), 60, 0), None);
         let now = Time(0) + REPORT_GRACE;
-        assert_eq!(report(Time(0), 1, 60, 0), None);
-        assert_eq!([report(now, 2, 60, 30), report(now, 2, 60, 20)], [Some(0), Some(1)]);
-        tracker.on_disconnect(now, LinkId(2));
-        assert_eq!([now, now + REPORT_GRACE].map(|at| report(at, 1, 60, 0)), [Some(1), Some(0)]);
+        let report = |link, set, bytes, cache| report_of(now, link, set, bytes, cache).flatten();
+        let full = Some(NamespaceFullness::Full);
+        assert_eq!([report(2, (2, 1), 60, 30), report(2, (2, 1), 60, 20)], [None, full]);
+        tracker.on_disconnect(LinkId(2));
+        assert_eq!(report(1, (1, 1), 60, 0), full, "a missing report makes no room");
+        assert_eq!(report(1, (1, 1), 2 << 20, 0), Some(NamespaceFullness::Exhausted));
 
-        for (link, bytes) in [(1, 30), (2, 60)] {
-            report(now, link, bytes, bytes);
-        }
-        assert_eq!(tracker.excess_at(LinkId(2)), [], "uneven workers evict nothing below the size");
-        report(now, 2, 90, 90);
-        assert_eq!(
-            [1, 2].map(|link| tracker.excess_at(LinkId(link))),
-            [[(prefix, 5)], [(prefix, 15)]]
-        );
+        // A successor replaces the report of the deposed primary, whose later ones are ignored.
+        report(1, (1, 1), 30, 30);
+        assert_eq!([report(3, (2, 2), 60, 60), report(2, (2, 1), 90, 0)], [None; 2]);
+        assert_eq!(tracker.size(prefix).bytes, 90);
+        assert_eq!(tracker.excess_at(LinkId(3)), [], "uneven workers evict nothing below the size");
+        report(3, (2, 2), 90, 90);
+        let parts = [1, 3].map(|link| tracker.excess_at(LinkId(link)));
+        assert_eq!(parts, [[(prefix, 5)], [(prefix, 15)]]);
     }
 }

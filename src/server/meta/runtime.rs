@@ -9,10 +9,9 @@ use tandem_metaserver::MetaServer;
 use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_net::{CloseReason, LiveCredentials, QuicConnection, StreamLane};
 use tandem_os::clock;
-use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{
-    Access, ClusterAnswer, ClusterRefusal, FEATURE_SCRUB, NamespaceSize, ScrubRequest, ToServer,
+    Access, ClusterAnswer, ClusterRefusal, FEATURE_SCRUB, NamespaceReport, ScrubRequest, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::{NamespaceDirectory, VersionedSettings};
@@ -154,7 +153,7 @@ impl MetaRuntime {
         }
     }
 
-    pub fn on_namespace_sizes(&self, link: LinkId, sizes: Vec<(NamespacePrefix, NamespaceSize)>) {
+    pub fn on_namespace_sizes(&self, link: LinkId, sizes: NamespaceReport) {
         if self.namespaces.on_report(clock::now(), link, sizes) {
             self.servers.keys().for_each(|link| self.send_quotas(*link));
         }
@@ -173,6 +172,13 @@ impl MetaRuntime {
     /// Handles a worker's report of the bytes that each client has stored.
     pub fn on_stored(&mut self, link: LinkId, stored: BTreeMap<String, u64>) {
         self.quotas.report(link, stored);
+        // After a failover from a silent server, its successors report the same keys.
+        let view = self.view.load();
+        let configurations = || view.sets.iter().filter_map(|set| set.configuration.as_ref());
+        self.quotas.retain_reports(|link| {
+            let member = self.servers.get(&link).and_then(|connection| connection.hello().from);
+            configurations().any(|it| Some(it.primary.server) == member.map(|it| it.server))
+        });
         if self.quotas.evaluate(clock::now(), &self.access) {
             self.servers.keys().for_each(|link| self.send_quotas(*link));
         }

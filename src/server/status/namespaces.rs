@@ -37,6 +37,9 @@ pub(crate) fn add_metrics(sheet: &mut MetricsSnapshot, namespaces: &[NamespaceSt
     gauge("namespace_bytes", "Bytes of a namespace's keys and values", |it| Some(it.size.bytes));
     gauge("namespace_cache_bytes", "The part in cache databases", |it| Some(it.size.cache_bytes));
     gauge("namespace_size_bytes", "The limit on a namespace's bytes", |it| it.options.bytes_max);
+    gauge("namespace_evicted_keys", "Keys that the running servers have evicted", |it| {
+        Some(it.size.removed.evicted)
+    });
     gauge("namespace_connections", "Redis connections to a namespace", |it| {
         Some(it.activity.connections)
     });

@@ -35,6 +35,7 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        crate::namespaces::require_all(context)?;
         let directory = &self.directory;
         inherited::restrict_umask();
         let manifest = tandem_backup::back_up(&context.for_backup(), directory)?;

@@ -41,6 +41,8 @@ struct ApplyTask {
 struct PlannedChange {
     name: String,
     change: Option<NamespaceChange>,
+    /// What an update changes, for its user.
+    differences: Vec<String>,
     /// The password of a new namespace that has no `password_file`.
     generated: Option<NewPassword>,
 }
@@ -70,7 +72,7 @@ impl ClientTask for ApplyTask {
         for section in declared {
             let next = plan(&section, preview.named(&section.name))?;
             if let Some(change) = next.change.clone() {
-                preview.apply(change, |_| Default::default()).map_err(|error| {
+                preview.apply(change, 0, |_| Default::default()).map_err(|error| {
                     CommandError::refused(format!("{}: {error}; nothing was changed", next.name))
                 })?;
             }
@@ -84,7 +86,7 @@ impl ClientTask for ApplyTask {
 impl ApplyTask {
     /// Prints the result at once, so that a later failure loses no password.
     fn apply(&self, context: &CommandContext, planned: PlannedChange) -> Result<(), CommandError> {
-        let PlannedChange { name, change, generated } = planned;
+        let PlannedChange { name, change, differences, generated } = planned;
         let result = match change {
             None => "unchanged",
             Some(NamespaceChange::Create { .. }) => "created",
@@ -94,10 +96,14 @@ impl ApplyTask {
             namespaces::apply(context, change)?;
         }
         let url = generated.filter(|_| !self.dry_run).map(|password| password.url(context, &name));
-        let note = if self.dry_run { Some("(dry run)") } else { url.as_deref() };
-        let text = format!("{name}: {result} {}", note.unwrap_or_default());
-        Ok(context
-            .print(|| json!({ "name": name, "result": result, "url": url }), text.trim_end())?)
+        let dry_run = self.dry_run.then(|| "(dry run)".to_owned());
+        let listed = (!differences.is_empty()).then(|| differences.join("; "));
+        let note = Vec::from_iter([listed, url.clone(), dry_run].into_iter().flatten()).join(" ");
+        let text = format!("{name}: {result} {note}");
+        Ok(context.print(
+            || json!({ "name": name, "result": result, "changes": differences, "url": url }),
+            text.trim_end(),
+        )?)
     }
 }
 
@@ -107,12 +113,19 @@ fn plan(
 ) -> Result<PlannedChange, CommandError> {
     let DeclaredNamespace { name, is_sharded, options, password_file } = section.clone();
     let given = password_file.as_deref().map(read_password).transpose()?;
+    let declared_password = given.as_ref().map(|password| password.hash);
     let Some((prefix, current)) = current else {
         let generated = given.is_none().then(NewPassword::generate).transpose()?;
         let passwords = given.iter().chain(&generated).map(|password| password.hash).collect();
-        let namespace = Namespace { name: name.clone(), revision: 0, options, passwords };
+        let namespace =
+            Namespace { name: name.clone(), revision: 0, options, passwords, declared_password };
         let change = NamespaceChange::Create { id: NamespaceId(random()?), is_sharded, namespace };
-        return Ok(PlannedChange { name, change: Some(change), generated });
+        return Ok(PlannedChange {
+            name,
+            change: Some(change),
+            differences: Vec::new(),
+            generated,
+        });
     };
     if prefix.key_set().is_none() != is_sharded {
         let switch = if is_sharded { "on" } else { "off" };
@@ -123,17 +136,42 @@ fn plan(
     }
     let NamespaceOptions { parameters, is_offline, .. } = current.options.clone();
     let options = NamespaceOptions { parameters, is_offline, ..options };
-    let mut next = Namespace { options, ..current.clone() };
-    // Another password starts a rotation, so that running applications keep working.
-    if let Some(password) = given.filter(|it| !current.passwords.contains(&it.hash)) {
-        next.passwords =
-            current.passwords.last().copied().into_iter().chain([password.hash]).collect();
+    let mut next = Namespace { options, declared_password, ..current.clone() };
+    let pairs = describe(&current.options).into_iter().zip(describe(&next.options));
+    let mut differences = Vec::from_iter(
+        pairs
+            .filter(|(old, new)| old != new)
+            .map(|((key, old), (_, new))| format!("{key} {old} -> {new}")),
+    );
+    // Only a change of the file starts a rotation, so a retired password does not return.
+    if let Some(hash) = declared_password.filter(|hash| current.declared_password != Some(*hash)) {
+        next.passwords.retain(|known| *known != hash);
+        next.passwords.push(hash);
+        let retire = format!("`tandem namespace rotate-password {name} --retire`");
+        if next.passwords.len() > Namespace::PASSWORDS_MAX {
+            return Err(CommandError::refused(format!(
+                "{name}: a rotation is in progress, and its application may use either password; \
+                 finish it with {retire}. Nothing was changed"
+            )));
+        }
+        if next.passwords != current.passwords {
+            differences.push(format!("password; end the previous one with {retire}"));
+        }
     }
     let change = (next != *current).then(|| {
         let namespace = Namespace { revision: current.revision.saturating_add(1), ..next };
         NamespaceChange::Update { prefix, namespace }
     });
-    Ok(PlannedChange { name, change, generated: None })
+    Ok(PlannedChange { name, change, differences, generated: None })
+}
+
+fn describe(options: &NamespaceOptions) -> [(&'static str, String); 4] {
+    [
+        ("size", options.bytes_max.map_or("none".to_owned(), |bytes| bytes.to_string())),
+        ("databases", options.databases.to_string()),
+        ("cache_databases", format!("{:?}", Vec::from_iter(&options.cache_databases))),
+        ("flush", options.may_flush.to_string()),
+    ]
 }
 
 fn read_password(path: &Path) -> Result<NewPassword, CommandError> {

@@ -40,6 +40,7 @@ impl ClientTask for Args {
             revision: 0,
             options: self.options.applied_to(NamespaceOptions::default()),
             passwords: vec![password.hash],
+            declared_password: None,
         };
         namespaces::create(context, NamespaceId(random()?), self.sharded, namespace)?;
         password.print(context, &self.name)

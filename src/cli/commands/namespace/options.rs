@@ -74,6 +74,7 @@ fn size(text: &str) -> Result<SizeLimit, &'static str> {
     match text.trim() {
         "none" | "0" => Ok(SizeLimit(None)),
         text => tandem_config::redis_bytes_of(text)
+            .or(text.parse().ok())
             .map(|bytes| SizeLimit(Some(bytes).filter(|bytes| *bytes > 0)))
             .ok_or("expected a size with a unit, such as 512MiB or 20GiB, or `none`"),
     }

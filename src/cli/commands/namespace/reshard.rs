@@ -71,17 +71,8 @@ impl ClientTask for Args {
     }
 }
 
-/// The name of the namespace that receives the keys.
-fn copy_name(old: NamespacePrefix) -> String {
-    format!("reshard-{}", old.id())
-}
-
-fn delete_copy(context: &CommandContext, old: NamespacePrefix) -> Result<(), CommandError> {
-    let name = copy_name(old);
-    if let Some((prefix, _)) = namespaces::all(context)?.named(&name) {
-        namespaces::apply(context, NamespaceChange::DeleteCopy { prefix, name })?;
-    }
-    Ok(())
+fn delete_copy(context: &CommandContext, original: NamespacePrefix) -> Result<(), CommandError> {
+    namespaces::apply(context, NamespaceChange::DeleteCopy { original }).map(drop)
 }
 
 impl Args {
@@ -119,10 +110,11 @@ impl Args {
     ) -> Result<u64, CommandError> {
         delete_copy(context, old)?;
         let copy = Namespace {
-            name: copy_name(old),
+            name: Namespace::copy_name(old),
             revision: 0,
             options: NamespaceOptions { databases, ..NamespaceOptions::default() },
             passwords: vec![NewPassword::generate()?.hash],
+            declared_password: None,
         };
         let new = namespaces::create(context, NamespaceId(random()?), self.sharded, copy)?;
         self.set_offline(context, true)?;

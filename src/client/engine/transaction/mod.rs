@@ -399,8 +399,9 @@ impl BufferedTransaction {
             None => {}
         }
         let mut outcome = self.execute(&batch, is_large).await;
-        // A full server still lets consumers drain a queue (rule 16).
-        if outcome.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+        // A full server or namespace still lets consumers drain a queue (rule 16).
+        let is_full = |kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+        if outcome.as_ref().is_err_and(|error| is_full(error.kind()))
             && let Some(draining) = self.as_draining(&batch)
         {
             outcome = Box::pin(self.execute(&draining, is_large)).await;

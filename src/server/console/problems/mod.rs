@@ -4,6 +4,7 @@
 //! problem here, with the action from `docs/monitoring.md`. Commands are enclosed in backticks.
 
 mod integrity;
+mod namespaces;
 mod reachability;
 mod servers;
 #[cfg(test)]
@@ -94,6 +95,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(lost_writes(&overview.losses));
     found.extend(integrity::find(overview, now));
     found.extend(metaserver_space(overview));
+    found.extend(namespaces::find(overview));
     found.extend(servers::find(overview, &hosts));
     found.extend(reachability::find(overview));
     found.extend(blocked_transactions(overview));

@@ -61,6 +61,10 @@ impl NamespaceUsage {
         Ok(true)
     }
 
+    pub fn has_counted(&self, set: KeySet) -> bool {
+        self.0.get(&set).is_some_and(|usage| usage.is_complete)
+    }
+
     /// Whether a write of `key` must be passed to `on_written`.
     #[inline]
     pub fn includes(&self, set: KeySet, key: &Key) -> bool {

@@ -66,6 +66,13 @@ impl QuotaTracker {
         }
     }
 
+    /// Drops the reports of the links whose server `is_primary` of no key set.
+    pub fn retain_reports(&mut self, is_primary: impl Fn(LinkId) -> bool) {
+        for link in Vec::from_iter(self.reports.keys().copied().filter(|link| !is_primary(*link))) {
+            self.report(link, BTreeMap::new());
+        }
+    }
+
     /// Replaces the report of a link.
     pub fn report(&mut self, link: LinkId, report: BTreeMap<String, u64>) {
         for (name, bytes) in self.reports.remove(&link).unwrap_or_default() {
@@ -138,5 +145,8 @@ mod tests {
         quotas.on_disconnect(at(10), LinkId(2));
         assert_eq!(over(&mut quotas, 11), Some(1));
         assert_eq!(over(&mut quotas, 13), Some(0), "no other primary has reported these bytes");
+        quotas.report(LinkId(3), half());
+        quotas.retain_reports(|link| link != LinkId(1));
+        assert_eq!(over(&mut quotas, 14), Some(0), "a deposed primary does not count");
     }
 }

@@ -3,9 +3,14 @@
 //! Method: the commands of the manual, observed through sidecars.
 
 use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
+use tandem::client::block_on;
 use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
+use tandem_protocol::settings::NamespaceChange;
 
-use super::super::{assert_error, start_sidecar, start_with_spec, text, texts, until_reply};
+use super::super::{
+    TIMEOUT, assert_error, start_sidecar, start_with_spec, text, texts, until_reply,
+};
 use super::tools::{content, fill};
 use super::{admin, assert_closed, create, log_in, password_in, show, until_shown};
 use crate::cluster::harness::path_text;
@@ -111,7 +116,9 @@ fn apply_creates_changes_and_rotates_what_the_file_declares() {
     assert_eq!(show(&cluster, "shop")["bytes_max"], 2 << 20);
 
     write("password", &new);
-    assert_eq!(apply("").stdout, "blog: unchanged\nshop: changed\n");
+    let changed = "blog: unchanged\nshop: changed size 2097152 -> none; cache_databases [1] -> []; \
+                   password; end the previous one with `tandem namespace rotate-password shop --retire`\n";
+    assert_eq!(apply("").stdout, changed);
     assert_eq!(apply("").stdout, "blog: unchanged\nshop: unchanged\n");
     assert!(show(&cluster, "shop")["bytes_max"].is_null());
     assert_eq!(
@@ -119,6 +126,14 @@ fn apply_creates_changes_and_rotates_what_the_file_declares() {
         [text("1"), text("1")]
     );
     assert!(apply("sharded = true").assert_code(5).stderr.contains("namespace reshard shop"));
+
+    write("password", &format!("{new}c"));
+    assert!(apply("").assert_code(5).stderr.contains("a rotation is in progress"));
+    write("password", &new);
+    for arguments in [" --retire", "", " --retire"] {
+        admin(&cluster, &format!("namespace rotate-password shop{arguments}"));
+    }
+    assert_eq!(apply("").stdout, "blog: unchanged\nshop: unchanged\n", "it stays retired");
 }
 
 #[test]
@@ -127,7 +142,10 @@ fn resharding_keeps_the_password_the_options_and_every_acknowledged_write() {
     let password = create(&cluster, "shop --size 1GiB --databases 20");
     let mut redis = log_in(&sidecar, &password);
     fill(&mut redis, "shop");
-    assert_eq!(redis.ask(&["SET", "counter", "0"]), ok());
+    let odd = ["MSET", "counter", "0", "\0tandem{db7}/string", "1", "\0tandem{db0}/", "2"];
+    assert_eq!(redis.ask(&odd), ok());
+    let backup = cluster.directory().join("backup");
+    admin(&cluster, &format!("admin backup {}", path_text(&backup)));
     let before = content(&mut redis);
     until_shown(&cluster, "shop", |shown| shown["connections"] == 1);
     cluster.run("ops", &["namespace", "reshard", "shop", "--sharded", "on"]).assert_code(5);
@@ -155,4 +173,44 @@ fn resharding_keeps_the_password_the_options_and_every_acknowledged_write() {
         assert_eq!([&shown["bytes_max"], &shown["databases"]], [1 << 30, 20]);
     }
     assert!(!admin(&cluster, "namespace list").contains("reshard"));
+
+    assert_eq!(redis.ask(&["FLUSHALL"]), ok());
+    admin(&cluster, &format!("admin restore {} --over", path_text(&backup)));
+    assert_eq!(content(&mut redis), before);
+}
+
+#[test]
+fn an_offline_namespace_takes_no_write_and_sends_none_to_the_shared_keyspace() {
+    let (cluster, sidecar) = start_sidecar(2, &[]);
+    let password = create(&cluster, "shop");
+    admin(&cluster, "put key before --namespace shop");
+    let client =
+        tandem::client::Client::builder(cluster.config(), "ops").and_then(|it| it.connect());
+    let client = client.expect("it is listed");
+    let settings =
+        |request| match block_on(client.request(ClusterRequest::Settings(request), TIMEOUT)) {
+            Ok(ClusterAnswer::Settings(report)) => report.current.namespaces,
+            other => panic!("{other:?}"),
+        };
+    let (prefix, mut namespace) = settings(SettingsRequest::Show).live.pop_first().expect("shop");
+    (namespace.revision, namespace.options.is_offline) = (1, true);
+    settings(SettingsRequest::Namespace(NamespaceChange::Update { prefix, namespace }));
+    // This waits until the servers have the change.
+    create(&cluster, "other");
+
+    cluster.run("ops", &["put", "key", "lost", "--namespace", "shop"]).assert_code(5);
+    let logins = [
+        format!("AUTH {password}"),
+        format!("HELLO 2 AUTH default '\"{password}\"'"),
+        "AUTH shop tandem_old".to_owned(),
+    ];
+    for (login, error) in logins.iter().zip(["TRYAGAIN", "WRONGPASS", "WRONGPASS"]) {
+        let replies = sidecar.connect().pipeline(&[login, "SET key lost"]);
+        assert_error(&replies[0], error);
+        assert_error(&replies[1], "NOAUTH");
+    }
+    admin(&cluster, "namespace reshard shop --sharded off");
+    assert_eq!(log_in(&sidecar, &password).ask(&["GET", "key"]), text("before"));
+    let backup = cluster.directory().join("backup");
+    cluster.run("app", &["admin", "backup", path_text(&backup)]).assert_code(5);
 }

@@ -200,6 +200,7 @@ fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
     until_shown(&cluster, "shop", |it| is_near_limit(&it["bytes"]) && it["full"] == false);
     assert_eq!(redis.pipeline(&["SELECT 0", "DBSIZE"])[1], Integer(50));
 
+    assert_eq!(redis.ask(&["RPUSH", "waiting", "1", "2"]), Integer(2));
     fill(&mut redis, "120");
     assert!(until_error(&mut redis, "SET more x", "OOM").contains("size of the namespace"));
     assert_error(&redis.ask(&["EVAL", "return redis.call('set', 'more', 'x')", "0"]), "OOM");
@@ -207,6 +208,10 @@ fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
     assert_eq!(sidecar.connect().ask(&["SET", "more", "x"]), ok());
     assert!(admin(&cluster, "status").contains("FULL: shop"));
     assert_eq!(redis.ask(&["FUNCTION", "DELETE", "first"]), ok());
+    assert_eq!(redis.ask_line("BLMOVE waiting active LEFT RIGHT 1"), text("1"));
+    let consume = "local job = redis.call('lpop', KEYS[1]); return redis.call('set', 'done', job)";
+    assert_eq!(redis.ask(&["EVAL", consume, "1", "waiting"]), ok());
+    assert_eq!(redis.ask_line("CONFIG SET maxmemory 1048576"), ok());
     assert_eq!(redis.ask(&["FLUSHDB"]), ok());
     redis.until_ok("SET more x");
 }

@@ -5,7 +5,7 @@
 use std::io::Read as _;
 use std::net::TcpStream;
 
-use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
+use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer};
 use tandem_local::resp::RespConnection;
 use tandem_local::{ClusterSpec, Role, ports};
 use tandem_protocol::types::ServerId;
@@ -35,17 +35,17 @@ fn a_sidecar_names_itself_until_it_is_cut_off() {
             TcpStream::connect(("127.0.0.1", port)).map_err(|it| it.to_string())
         })
     };
-    let mut sentinel = RespConnection::tcp(connect(sentinel_port)).expect("a connection");
-    let until_address = |sentinel: &mut RespConnection<TcpStream>, expected: &OwnedFrame| {
-        wait::until("the address", TIMEOUT, || {
-            let address = ask(sentinel, "SENTINEL get-master-addr-by-name any");
-            if address == *expected { Ok(()) } else { Err(printed(&address)) }
-        });
+    let until_served = || {
+        wait::until("an answer", TIMEOUT, || {
+            let mut sentinel = RespConnection::tcp(connect(sentinel_port)).expect("a connection");
+            sentinel.pipeline(&[["PING"]]).map(|_| sentinel).map_err(|error| error.to_string())
+        })
     };
-    let address = texts(&["node-1", &port.to_string()]);
-    until_address(&mut sentinel, &address);
+    let mut sentinel = until_served();
+    let address = ask(&mut sentinel, "SENTINEL get-master-addr-by-name any");
+    assert_eq!(address, texts(&["node-1", &port.to_string()]));
     let services = printed(&ask(&mut sentinel, "SENTINEL MASTERS"));
-    assert!(services.contains("mymaster") && !services.contains("s_down"), "{services}");
+    assert!(services.contains("mymaster") && !services.contains("any"), "{services}");
     assert_eq!(ask(&mut sentinel, "SENTINEL SENTINELS mymaster"), Array(Vec::new()));
     assert_eq!(ask(&mut sentinel, &format!("AUTH {password}")), ok());
     assert_error(&ask(&mut sentinel, "GET key"), "ERR unknown command 'get'");
@@ -59,11 +59,10 @@ fn a_sidecar_names_itself_until_it_is_cut_off() {
     let servers = [1, 2, 3].map(|id| cluster.process(Role::Server(ServerId(id))).expect("it runs"));
     let config = cluster.config().path();
     servers.into_iter().for_each(|server| pause(server, config));
-    until_address(&mut sentinel, &Null);
-    assert!(printed(&ask(&mut sentinel, "SENTINEL MASTERS")).contains("s_down"));
     assert_eq!(socket.read(&mut [0]).ok(), Some(0));
+    let another = RespConnection::tcp(connect(sentinel_port)).expect("a connection");
+    assert!([sentinel, another].iter_mut().all(|it| it.pipeline(&[["PING"]]).is_err()));
 
     servers.into_iter().for_each(|server| server.resume(config).expect("it runs"));
-    until_address(&mut sentinel, &address);
-    assert_eq!(ask(&mut sentinel, "ECHO done"), text("done"));
+    assert_eq!(ask(&mut until_served(), "ECHO done"), text("done"));
 }

@@ -7,8 +7,6 @@ pub mod shrink;
 pub mod table;
 pub mod trace_file;
 
-// `redis::restores` includes files of `tandem_backup`, which import these from their crate.
-use tandem_backup::{BackupError, BackupErrorKind};
 use tandem_protocol::time::Time;
 use tandem_sim::faults::Fault;
 use tandem_sim::{SimulationOptions, SimulationReport, World};

@@ -4,8 +4,8 @@ use super::*;
 use crate::keyspace::{NamespaceId, NamespacePrefix};
 use crate::row::FormatVersion;
 use crate::settings::{
-    ConfigParameters, Namespace, NamespaceChange, NamespaceError, NamespaceOptions, Namespaces,
-    PasswordHash, SettingsError, VersionedSettings,
+    ConfigParameters, Namespace, NamespaceChange, NamespaceDeletion, NamespaceError,
+    NamespaceOptions, Namespaces, PasswordHash, SettingsError, VersionedSettings,
 };
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
@@ -23,8 +23,13 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         revision: 7,
         options: options.clone(),
         passwords: vec![hash],
+        declared_password: None,
     };
-    let deleted = [NamespacePrefix::new(NamespaceId([8; 6]), None)].into();
+    let deleted = [(
+        NamespacePrefix::new(NamespaceId([8; 6]), None),
+        NamespaceDeletion { unix_ms: 9, successor: Some(prefix) },
+    )]
+    .into();
     let namespaces = Namespaces { live: [(prefix, shop.clone())].into(), deleted };
     let settings = VersionedSettings {
         format: FormatVersion::V3,
@@ -62,10 +67,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("namespace.update", change(NamespaceChange::Update { prefix, namespace: shop.clone() })),
         ("namespace.delete", change(NamespaceChange::Delete { prefix })),
-        (
-            "namespace.delete_copy",
-            change(NamespaceChange::DeleteCopy { prefix, name: "a".to_owned() }),
-        ),
+        ("namespace.delete_copy", change(NamespaceChange::DeleteCopy { original: prefix })),
         ("namespace.replace", change(NamespaceChange::Replace { old: prefix, new: prefix })),
         (
             "namespace.configure",
@@ -90,14 +92,29 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "namespace_answer.login",
             answer(NamespaceAnswer::Login { version, hash, found: Some((prefix, shop)) }),
         ),
-        ("namespace_answer.list", answer(NamespaceAnswer::List { version, namespaces })),
+        ("namespace_answer.list", answer(NamespaceAnswer::List { version, namespaces, hidden: 1 })),
         ("namespace_answer.unchanged", answer(NamespaceAnswer::Unchanged { version })),
         (
             "to_server.settings_with_namespaces",
             Message::ToServer(ToServer::Settings(settings.into())),
         ),
-        ("to_server.full_namespaces", Message::ToServer(ToServer::FullNamespaces([prefix].into()))),
-        ("to_meta.namespace_sizes", Message::ToMeta(ToMeta::NamespaceSizes(vec![(prefix, size)]))),
+        (
+            "to_server.full_namespaces",
+            Message::ToServer(ToServer::FullNamespaces(
+                [(prefix, NamespaceFullness::Exhausted)].into(),
+            )),
+        ),
+        (
+            "to_meta.namespace_sizes",
+            Message::ToMeta(ToMeta::NamespaceSizes(NamespaceReport {
+                key_sets: vec![KeySetSizes {
+                    set: KeySet(1),
+                    epoch: Epoch(2),
+                    sizes: vec![(prefix, size)],
+                }],
+                removed: vec![(prefix, size.removed)],
+            })),
+        ),
         ("sidecar.namespaces", Message::ClusterRequest(ClusterRequest::Sidecar(report))),
         ("sidecar_answer.namespaces", Message::ClusterAnswer(ClusterAnswer::Sidecar(reported))),
         ("overview.namespaces", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),

@@ -1,5 +1,7 @@
 //! Namespaces in a world (rule 84): the operator's changes, and the purge of deleted ones.
 
+use std::collections::BTreeSet;
+
 use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{ClusterRequest, SettingsRequest};
 use tandem_protocol::settings::{NamespaceChange, Namespaces};
@@ -39,7 +41,9 @@ impl World {
     }
 
     pub(super) fn pass_deleted_namespaces(&mut self, server: ServerId) {
-        let deleted = self.settings_of(server).map(|it| it.namespaces.deleted.clone());
+        let deleted = self
+            .settings_of(server)
+            .map(|it| BTreeSet::from_iter(it.namespaces.deleted.keys().copied()));
         if let Some(deleted) = deleted.filter(|it| !it.is_empty()) {
             self.handle_worker(server, WorkerInput::DeletedNamespaces(deleted));
         }
@@ -52,7 +56,7 @@ impl World {
         (0..self.settings.key_sets).map(KeySet).find_map(|set| {
             let state = self.truth.state(set);
             let key = state.keys.keys().find(|key| {
-                NamespacePrefix::split(key).is_some_and(|(prefix, _)| deleted.contains(&prefix))
+                NamespacePrefix::split(key).is_some_and(|(prefix, _)| deleted.contains_key(&prefix))
             })?;
             Some(format!("{set} keeps {key:?} of a deleted namespace"))
         })

@@ -73,6 +73,7 @@ pub async fn create(
         revision: 1,
         options: NamespaceOptions::default(),
         passwords: vec![hash(password.as_bytes())],
+        declared_password: None,
     };
     let is_sharded = rng.chance(SHARDED_PPM);
     let find = |all: &Namespaces| all.live.keys().copied().find(|it| it.id() == id);
@@ -82,7 +83,7 @@ pub async fn create(
 }
 
 pub async fn delete(round: &Round, prefix: NamespacePrefix) -> Option<()> {
-    change(round, NamespaceChange::Delete { prefix }, |all| all.deleted.contains(&prefix)).await
+    change(round, NamespaceChange::Delete { prefix }, |all| all.deleted.contains_key(&prefix)).await
 }
 
 /// Stands in for SHA-256. The passwords of a world are short.

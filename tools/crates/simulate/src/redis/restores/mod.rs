@@ -3,21 +3,13 @@
 //!
 //! `redis-restore` requires a Redis client to read exactly the saved keys after each restore.
 
-#[expect(dead_code, reason = "a namespace has no leases, and nothing reports skipped keys")]
-#[path = "../../../../../../src/backup/restore/key.rs"]
-mod key;
-#[path = "../../../../../../src/backup/restore/replace.rs"]
-mod replace;
 mod saved;
-#[path = "../../../../../../src/backup/transfer/upload.rs"]
-mod upload;
 
 use std::time::Duration;
 
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_client::Session;
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
-use tandem_rdb::local; // For `upload`, which imports it from its parent.
 use tandem_sim::rng::Rng;
 use tandem_sim::stats::counts::Count;
 use tokio::time::sleep;

@@ -7,6 +7,9 @@
 use std::ops::ControlFlow;
 
 use futures_util::future::join_all;
+use tandem_backup::restore::key::{ConflictPolicy, KeyRequest, KeyRestore, TargetExpiration};
+use tandem_backup::restore::replace::delete_keys;
+use tandem_backup::{CollectionUpload, UploadError};
 use tandem_client::engine::BatchOutcome;
 use tandem_client::{Error, ScanOptions, Session};
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
@@ -15,10 +18,6 @@ use tandem_protocol::keyspace::{Keyspace, unqualify};
 use tandem_protocol::message::{Batch, Only, Step, StepAction, StepResult};
 use tandem_protocol::types::{Key, Value};
 use tandem_rdb::local::LocalCollection;
-
-use super::key::{ConflictPolicy, KeyRequest, KeyRestore, TargetExpiration};
-use super::replace::delete_keys;
-use super::upload::{CollectionUpload, UploadError};
 
 /// By their names in the shared keyspace.
 pub struct SavedKeys(Vec<(Key, SavedValue)>);
