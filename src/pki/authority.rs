@@ -12,10 +12,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
+use rustls::pki_types::DnsName;
 use tandem_protocol::identity::{Identity, IdentityRole, NODE_NAME, check_name};
 use time::OffsetDateTime;
 
-use crate::info::{CertificateInfo, format_time, sections};
+use crate::info::{CertificateInfo, REDIS_NAME, format_time, sections};
 
 /// Certificates are backdated by this much to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(300);
@@ -130,30 +131,63 @@ pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Re
             ca.cluster
         );
     }
-    ensure!(
-        validity.not_after <= ca.not_after,
-        "the certificate of {identity} would expire at {}, after its CA ({}); use a shorter \
-         --validity, or rotate the CA with `tandem-certs add-ca`",
-        format_time(validity.not_after),
-        format_time(ca.not_after)
-    );
-    let key = new_key()?;
     let mut params = parameters(&identity.cluster, &identity.file_stem(), validity)?;
     let uri = identity.to_string().try_into().context("the identity is not ASCII")?;
     let node = NODE_NAME.try_into().context("the node name is not ASCII")?;
     params.subject_alt_names = vec![SanType::URI(uri), SanType::DnsName(node)];
-    params.is_ca = IsCa::ExplicitNoCa;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = match identity.role {
         IdentityRole::Meta | IdentityRole::Server => {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
         }
         IdentityRole::Client | IdentityRole::Admin => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
+    sign_leaf(ca, params, &identity.to_string())
+}
+
+/// Issues the certificate that a Redis sidecar presents to applications that connect to `hosts`.
+/// It has neither an identity nor the nodes' DNS name, so no process of the cluster accepts it.
+///
+/// # Errors
+/// A host is neither a DNS name nor an IP address, or the certificate would outlive the CA.
+pub fn issue_redis_leaf(ca: &Authority, hosts: &[String], validity: Validity) -> Result<Pem> {
+    let mut params = parameters(&ca.cluster, REDIS_NAME, validity)?;
+    params.subject_alt_names = hosts.iter().map(|host| host_name(host)).collect::<Result<_>>()?;
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    sign_leaf(ca, params, &hosts.join(", "))
+}
+
+/// An IP address, or a DNS name whose first label may be a wildcard.
+fn host_name(host: &str) -> Result<SanType> {
+    if let Ok(address) = host.parse() {
+        return Ok(SanType::IpAddress(address));
+    }
+    ensure!(
+        DnsName::try_from(host.strip_prefix("*.").unwrap_or(host)).is_ok(),
+        "{host:?} is not a host: give a name or an IP address, without a port"
+    );
+    ensure!(
+        !host.trim_end_matches('.').eq_ignore_ascii_case(NODE_NAME),
+        "{NODE_NAME} is the name in the servers' certificates; give that host by its full DNS name"
+    );
+    Ok(SanType::DnsName(host.try_into().context("the host name is not ASCII")?))
+}
+
+/// Signs a leaf with a new key. Errors name it by `holder`.
+fn sign_leaf(ca: &Authority, mut params: CertificateParams, holder: &str) -> Result<Pem> {
+    ensure!(
+        params.not_after <= ca.not_after,
+        "the certificate of {holder} would expire at {}, after its CA ({}); use a shorter \
+         --validity, or rotate the CA with `tandem-certs add-ca`",
+        format_time(params.not_after),
+        format_time(ca.not_after)
+    );
+    let key = new_key()?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.use_authority_key_identifier_extension = true;
     let certificate = params
         .signed_by(&key, &ca.issuer)
-        .with_context(|| format!("cannot sign the certificate of {identity}"))?;
+        .with_context(|| format!("cannot sign the certificate of {holder}"))?;
     Ok(Pem { certificate: certificate.pem(), key: key.serialize_pem() })
 }
 
@@ -227,6 +261,21 @@ mod tests {
             let leaf = issue_leaf(&ca, &identity, year).expect("a leaf");
             let info = CertificateInfo::read(&leaf.certificate).expect("readable");
             assert_eq!((info.accepts, info.dials), (false, true), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_redis_certificate_has_hosts_but_no_identity() {
+        let year = year();
+        let ca = make_ca("demo", year).expect("a CA");
+        let hosts = ["node-1", "*.redis.example", "10.0.0.1", "fd00::1"].map(str::to_owned);
+        let leaf = issue_redis_leaf(&ca, &hosts, year).expect("a leaf");
+        let info = CertificateInfo::read(&leaf.certificate).expect("readable");
+        assert_eq!(info.hosts(), hosts);
+        assert!(info.is_for_redis() && info.uris.is_empty() && !info.ca);
+        assert_eq!((info.accepts, info.dials), (true, false));
+        for host in [NODE_NAME, "Tandem-Node.", "", "*", "node:6378", "../node"] {
+            assert!(issue_redis_leaf(&ca, &[host.to_owned()], year).is_err(), "{host}");
         }
     }
 

@@ -1,5 +1,7 @@
 //! Parses the fields of a PEM certificate.
 
+use std::net::IpAddr;
+
 use anyhow::{Context, Result, anyhow};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -11,6 +13,9 @@ use time::{OffsetDateTime, UtcOffset};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+/// The common name of every [Redis certificate](crate::redis).
+pub(crate) const REDIS_NAME: &str = "Redis sidecar";
+
 /// The fields of a certificate that `show` prints and `check` validates.
 #[derive(Clone, Debug, Serialize)]
 pub struct CertificateInfo {
@@ -21,6 +26,9 @@ pub struct CertificateInfo {
     pub uris: Vec<String>,
     /// Subject alternative names that are DNS names.
     pub dns_names: Vec<String>,
+    /// Subject alternative names that are IP addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ip_addresses: Vec<IpAddr>,
     /// In hexadecimal.
     pub serial: String,
     /// The ID that `tandem admin revoke --id` takes.
@@ -49,7 +57,7 @@ impl CertificateInfo {
             .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
         let (_, certificate) =
             X509Certificate::from_der(&der).context("cannot parse the certificate")?;
-        let (uris, dns_names) = names(&certificate)?;
+        let AlternativeNames { uris, dns_names, ip_addresses } = names(&certificate)?;
         let usage = certificate
             .extended_key_usage()
             .context("cannot parse the certificate's key usage")?
@@ -62,6 +70,7 @@ impl CertificateInfo {
             cluster: cluster.and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
             uris,
             dns_names,
+            ip_addresses,
             serial: certificate.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect(),
             not_before: certificate.validity().not_before.to_datetime(),
             not_after: certificate.validity().not_after.to_datetime(),
@@ -77,6 +86,19 @@ impl CertificateInfo {
     pub fn is_ca_of_cluster(&self) -> bool {
         let name = &self.cluster;
         self.ca && self.subject == format!("O={name}, CN={name} CA")
+    }
+
+    /// Whether this is a [Redis certificate](crate::redis) created by this tool.
+    #[must_use]
+    pub fn is_for_redis(&self) -> bool {
+        self.subject == format!("O={}, CN={REDIS_NAME}", self.cluster)
+    }
+
+    /// The DNS names, and then the IP addresses.
+    #[must_use]
+    pub fn hosts(&self) -> Vec<String> {
+        let addresses = self.ip_addresses.iter().map(IpAddr::to_string);
+        self.dns_names.iter().cloned().chain(addresses).collect()
     }
 
     /// Days from `now` until expiry, rounded down; negative after expiry.
@@ -101,21 +123,32 @@ pub fn format_time(time: OffsetDateTime) -> String {
     time.to_offset(UtcOffset::UTC).format(second).unwrap_or_else(|_| time.to_string())
 }
 
-/// The URIs and the DNS names among the subject alternative names.
-fn names(certificate: &X509Certificate<'_>) -> Result<(Vec<String>, Vec<String>)> {
+#[derive(Default)]
+struct AlternativeNames {
+    uris: Vec<String>,
+    dns_names: Vec<String>,
+    ip_addresses: Vec<IpAddr>,
+}
+
+fn names(certificate: &X509Certificate<'_>) -> Result<AlternativeNames> {
     let names = certificate
         .subject_alternative_name()
         .context("cannot parse the certificate's subject alternative names")?;
-    let (mut uris, mut dns_names) = (Vec::new(), Vec::new());
+    let mut found = AlternativeNames::default();
     for name in names.iter().flat_map(|extension| &extension.value.general_names) {
         match name {
-            GeneralName::URI(uri) => uris.push((*uri).to_owned()),
-            GeneralName::DNSName(name) => dns_names.push((*name).to_owned()),
+            GeneralName::URI(uri) => found.uris.push((*uri).to_owned()),
+            GeneralName::DNSName(name) => found.dns_names.push((*name).to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let version_4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                let address = version_4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+                found.ip_addresses.extend(address.ok());
+            }
             // Other kinds of names are ignored.
             _ => {}
         }
     }
-    Ok((uris, dns_names))
+    Ok(found)
 }
 
 fn as_rfc3339<S: Serializer>(time: &OffsetDateTime, serializer: S) -> Result<S::Ok, S::Error> {

@@ -10,9 +10,10 @@ use anyhow::{Context, Result, bail, ensure};
 use tandem_config::{ClusterConfig, CredentialFiles};
 use tandem_protocol::identity::Identity;
 
-use crate::authority::{Authority, Pem, Validity, issue_leaf, make_ca};
+use crate::authority::{Authority, Pem, Validity, issue_leaf, issue_redis_leaf, make_ca};
 use crate::directory::{LockedDirectory, PairState, pair_state, read};
 use crate::info::CertificateInfo;
+use crate::redis::{self, RedisCertificate};
 
 /// Options for issuing certificates.
 #[derive(Clone, Copy, Debug)]
@@ -42,7 +43,7 @@ pub struct Issued {
 
 /// Creates the CA if it is missing, and a leaf for each identity in `config` that has none. All
 /// certificates are generated before the first write, so that a validation error leaves the
-/// directory unchanged.
+/// directory unchanged. `force` also renews the Redis certificates.
 ///
 /// # Errors
 /// A pair is incomplete, the CA belongs to another cluster, or a file cannot be written.
@@ -70,6 +71,12 @@ pub fn init(config: &ClusterConfig, options: IssueOptions) -> Result<Vec<Issued>
         issued.push(Issued { certificate: files.certificate.clone(), new });
         if let Some(authority) = authority.as_ref().filter(|_| new) {
             pairs.push((files, issue_leaf(authority, identity, validity)?));
+        }
+    }
+    for RedisCertificate { files, hosts } in redis::existing(config)? {
+        issued.push(Issued { certificate: files.certificate.clone(), new: options.force });
+        if let Some(authority) = authority.as_ref().filter(|_| options.force) {
+            pairs.push((files, issue_redis_leaf(authority, &hosts, validity)?));
         }
     }
     for (files, pem) in &pairs {

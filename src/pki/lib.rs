@@ -10,3 +10,4 @@ pub mod authority;
 pub mod directory;
 pub mod info;
 pub mod init;
+pub mod redis;

@@ -159,16 +159,33 @@ fn the_guide_to_namespaces_works() {
     run(start, include_str!("../../../docs/namespaces.md"));
 }
 
+/// `tools/interop deploy-guide` also runs the two sections that need Valkey and a minute.
 #[test]
 fn three_hosts_are_set_up_in_a_dozen_commands_and_a_dead_one_is_replaced() {
     let page = include_str!("../../../docs/deploy.md");
-    let (setup, _) = page.split_once("## Replace a dead host").expect("the section exists");
-    assert!(examples(setup).len() <= 12);
-    // Each host must have only its own keys.
-    let keys = "```console\n$ ssh root@node-2 \"find /etc -name '*.key' | sort\"\n\
-                /etc/tandem/certs/meta.key\n/etc/tandem/certs/server-2.key\n\
-                $ ssh root@app-1 \"find /etc -name '*.key'\"\n/etc/tandem/sidecar/client-app.key\n\
-                $ ssh root@app-1 redis-cli get greeting\n\"hello\"\n```";
+    let split = |heading| page.split_once(heading).expect("the section exists");
+    assert!(examples(split("## Archive the data").0).len() <= 12);
+    let page =
+        [split("## Migrate from Valkey or Redis").0, split("## The Redis sidecar").1].concat();
+    // Each host must have only its own keys, and the new host a sidecar in its own name.
+    let keys = r#"```console
+$ ssh root@node-2 "find /etc -name '*.key' | sort"
+/etc/tandem/certs/meta.key
+/etc/tandem/certs/server-2.key
+/etc/tandem/sidecar/client-node-sidecar.key
+/etc/tandem/sidecar/node-sidecar.tls.key
+$ ssh root@app-1 "find /etc -name '*.key'"
+/etc/tandem/sidecar/client-app.key
+$ ssh root@node-4 cat /etc/tandem/sidecar/node-sidecar.tls.pem | cmp - certs/redis-node-4.pem
+$ tandem status
+...
+replicas: 2; last backup: 2026-12-30T09:14:02Z ...
+...
+$ test ! -e certs/redis-node-1.key
+$ exec 3<>/dev/tcp/node-4/26379 && printf 'sentinel get-master-addr-by-name mymaster\r\n' >&3
+$ head -n 5 <&3 | tr -d '\r' | grep -cx -e node-4 -e 6378 | grep -qx 2
+$ tandem namespace create wiki | grep -q '^rediss://wiki:tandem_[0-9a-f]*@node-[234]:6378$'
+```"#;
     // The bundle of another CA must change nothing.
     let other = "```console\n$ tandem setup node-4 node-2 node-3 --dir other\n...\n\
                  $ ! ssh root@node-2 sh < other/bundles/node-2.sh\n\
@@ -208,6 +225,46 @@ $ ssh root@app-1 sh < bundles/sidecar-app.sh
 ...
 $ ssh root@app-1 "find /etc -name '*.key'"
 /etc/tandem/sidecar/client-app.key
+```"#;
+    run(&format!("source '{MOCKS}/network.sh'"), session);
+}
+
+#[test]
+fn node_sidecars_are_added_to_a_cluster_renewed_and_removed() {
+    let session = r#"```console
+$ tandem setup node-1 node-2 --witness node-3 > without.log
+$ ! grep -e rediss -e 'sidecar$' without.log
+$ cp cluster.toml without.toml
+$ tandem setup --sidecars
+bundles/node-1.sh       metaserver 1, server 1, Redis sidecar
+bundles/node-2.sh       metaserver 2, server 2, Redis sidecar
+bundles/node-3.sh       metaserver 3 (witness)
+bundles/sidecar-app.sh  Redis sidecar on port 6379
+bundles/archiver.sh     archiver
+...
+$ cp -r certs first
+$ tandem setup node-1 node-2 --witness node-3 --sidecars | grep -q '^Sentinels.* node-2:26379 '
+$ diff -r certs first
+$ scp ~/.cargo/bin/tandem bundles/node-1.sh root@node-1:
+$ ssh root@node-1 sh node-1.sh tandem
+...
+tandem-sidecar@node-sidecar.service is running
+$ settings() { ssh root@node-1 "$* /etc/tandem/sidecar/node-sidecar.env"; }
+$ settings 'echo TANDEM_RESP_SERVICES=shop >>' && settings cat > edited.env
+$ tandem setup --renew -o json | grep -q '"rediss://NAMESPACE:PASSWORD@node-1:6378"'
+$ ! cmp -s certs/redis-node-1.pem first/redis-node-1.pem
+$ cmp certs/node-sidecar.password first/node-sidecar.password
+$ ssh root@node-1 sh < bundles/node-1.sh
+...
+$ settings cat | cmp - edited.env
+$ ssh root@node-1 cat /etc/tandem/sidecar/node-sidecar.tls.pem | cmp - certs/redis-node-1.pem
+$ cp without.toml cluster.toml && tandem setup
+...
+$ ssh root@node-1 sh < bundles/node-1.sh
+...
+tandem-sidecar@node-sidecar.service is stopped and disabled
+$ ssh root@node-1 ls /etc/tandem/sidecar
+ca.pem
 ```"#;
     run(&format!("source '{MOCKS}/network.sh'"), session);
 }

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use serde_json::json;
 use tandem_client::block_on;
-use tandem_protocol::message::NamespacePassword;
+use tandem_protocol::identity::IdentityRole;
+use tandem_protocol::message::{NamespacePassword, Revocations, SidecarStatus};
 use tandem_protocol::settings::{Namespace, PasswordHash};
 use tandem_server::Exit;
 use tandem_server::logins::hash_password;
 
 use crate::command::{ClientTask, TaskProfile};
+use crate::commands::setup::node_sidecars;
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::{namespaces, status};
@@ -83,8 +85,13 @@ pub fn random<const BYTES: usize>() -> Result<[u8; BYTES], CommandError> {
 
 impl NewPassword {
     pub fn generate() -> Result<NewPassword, CommandError> {
-        let text = format!("{}{:032x}", NamespacePassword::PREFIX, u128::from_le_bytes(random()?));
+        let text = format!("{}{}", NamespacePassword::PREFIX, NewPassword::random_digits()?);
         Ok(NewPassword::chosen(&text).expect("it has the prefix and 32 digits"))
+    }
+
+    /// 128 random bits in hexadecimal.
+    pub fn random_digits() -> Result<String, CommandError> {
+        Ok(format!("{:032x}", u128::from_le_bytes(random()?)))
     }
 
     /// Returns `None` unless the text can be a random password that needs no escaping in a URL. The
@@ -97,20 +104,41 @@ impl NewPassword {
             .then(|| NewPassword { hash: hash_password(&password), text: text.to_owned() })
     }
 
-    /// The URL has the address of the sidecars that listen on loopback, if they agree.
+    /// The URL names a node sidecar if the cluster has them, because every host can reach those.
     pub fn url(&self, context: &CommandContext, name: &str) -> String {
         let sidecars = block_on(status::fetch(context, STATUS_TIMEOUT)).map(|it| it.sidecars);
-        let running = sidecars.unwrap_or_default().into_iter().filter(|it| !it.is_silent);
-        let addresses = running.filter_map(|it| it.report.address.parse::<SocketAddr>().ok());
-        let mut local = Vec::from_iter(addresses.filter(|address| address.ip().is_loopback()));
-        local.dedup();
-        let address =
-            if let [only] = local[..] { only.to_string() } else { DEFAULT_ADDRESS.to_owned() };
-        format!("redis://{name}:{}@{address}", self.text)
+        let mut running = sidecars.unwrap_or_default();
+        running.retain(|sidecar| !sidecar.is_silent);
+        // The sidecars of a new cluster may not have reported yet.
+        let configured = || context.config.cluster().and_then(node_sidecars::first_address);
+        match node_address(&running).or_else(configured) {
+            Some(address) => format!("rediss://{name}:{}@{address}", self.text),
+            None => format!("redis://{name}:{}@{}", self.text, local_address(&running)),
+        }
     }
 
     pub fn print(&self, context: &CommandContext, name: &str) -> Result<Exit, CommandError> {
         let url = self.url(context, name);
         context.succeed(|| json!({ "name": name, "password": self.text, "url": url }), &url)
     }
+}
+
+/// The address of the first node sidecar. It reports the host that its certificate names.
+fn node_address(sidecars: &[SidecarStatus]) -> Option<String> {
+    let identity = Revocations::holder(IdentityRole::Client.name(), node_sidecars::CLIENT);
+    let nodes = sidecars.iter().filter(|sidecar| sidecar.identity == identity);
+    let addresses = nodes.filter_map(|SidecarStatus { report, .. }| {
+        let port = report.address.parse::<SocketAddr>().ok()?.port();
+        let ip = report.host.parse().map(|ip| SocketAddr::new(ip, port).to_string());
+        Some(ip.unwrap_or_else(|_| format!("{}:{port}", report.host)))
+    });
+    addresses.min()
+}
+
+/// The address of the sidecars that listen on loopback, if they agree.
+fn local_address(sidecars: &[SidecarStatus]) -> String {
+    let addresses = sidecars.iter().filter_map(|it| it.report.address.parse::<SocketAddr>().ok());
+    let mut local = Vec::from_iter(addresses.filter(|address| address.ip().is_loopback()));
+    local.dedup();
+    if let [only] = local[..] { only.to_string() } else { DEFAULT_ADDRESS.to_owned() }
 }

@@ -13,6 +13,7 @@ use tandem_pki::info::sections;
 use tandem_protocol::identity::{Identity, IdentityRole};
 
 use super::host::{self, HostName, HostProcesses};
+use super::node_sidecars;
 use crate::output::counted;
 
 const FUNCTIONS: &str = include_str!("functions.sh");
@@ -31,6 +32,7 @@ const ARCHIVER_UNIT: (&str, &str) = unit!("tandem-archiver.service");
 /// The admin whose certificate the archiver uses.
 const ARCHIVER: &str = "archiver";
 
+const ARCHIVER_DIRECTORY: &str = "/etc/tandem/archiver";
 const SIDECAR_DIRECTORY: &str = "/etc/tandem/sidecar";
 
 /// The port of the first client's sidecar. Those of further clients follow.
@@ -41,6 +43,14 @@ pub struct Bundle {
     pub script: String,
     /// What it starts, such as "server 1".
     pub services: Vec<String>,
+}
+
+/// The variables of a client process, besides its endpoints and credentials, one in each line.
+struct ClientSettings {
+    /// Every run of the bundle writes these.
+    managed: String,
+    /// Only the first run writes these, so the operator can change them.
+    defaults: String,
 }
 
 /// Checks that the systemd units can run the cluster.
@@ -87,7 +97,7 @@ pub fn all(config: &ClusterConfig, text: &str, directory: &Path) -> Result<Vec<B
         bundle.add_host(config, text, &host, &processes)?;
         bundles.push(bundle);
     }
-    for (index, client) in config.clients().iter().enumerate() {
+    for (index, client) in application_clients(config).into_iter().enumerate() {
         let mut bundle = Bundle::new(config, directory.join(format!("sidecar-{client}.sh")));
         bundle.add_sidecar(config, client, REDIS_PORT + index)?;
         bundles.push(bundle);
@@ -174,6 +184,31 @@ impl Bundle {
         for id in servers {
             self.start(format!("server {}", id.0), SERVER_UNIT, &id.0.to_string());
         }
+        if node_sidecars::hosts(config).contains(host) {
+            return self.add_node_sidecar(config, host);
+        }
+        self.call("remove_node_sidecar", &[]);
+        Ok(())
+    }
+
+    fn add_node_sidecar(&mut self, config: &ClusterConfig, host: &HostName) -> Result<()> {
+        use node_sidecars::{CLIENT, REDIS_PORT, SENTINEL_PORT};
+        let any = if host.is_ipv6() == Some(true) { "[::]" } else { "0.0.0.0" };
+        let settings = ClientSettings {
+            managed: format!("TANDEM_HOST={host}\nTANDEM_RESP_ANNOUNCE={host}\n"),
+            defaults: format!(
+                "TANDEM_RESP={any}:{REDIS_PORT}\nTANDEM_RESP_SENTINEL={any}:{SENTINEL_PORT}\n\
+                 TANDEM_RESP_PASSWORD_FILE={CLIENT}.password\n\
+                 OPTIONS=\"--resp-tls-cert {CLIENT}.tls.pem --resp-tls-key {CLIENT}.tls.key\"\n"
+            ),
+        };
+        self.put_client(config, SIDECAR_DIRECTORY, (IdentityRole::Client, CLIENT), &settings)?;
+        let CredentialFiles { certificate, key } = node_sidecars::tls_files(config, host);
+        let password = node_sidecars::password_file(config);
+        for (suffix, file) in [("tls.key", key), ("tls.pem", certificate), ("password", password)] {
+            self.call("put", &[&format!("{SIDECAR_DIRECTORY}/{CLIENT}.{suffix}"), &read(&file)?]);
+        }
+        self.start("Redis sidecar".to_owned(), SIDECAR_UNIT, CLIENT);
         Ok(())
     }
 
@@ -183,28 +218,26 @@ impl Bundle {
         config: &ClusterConfig,
         directory: &str,
         (role, name): (IdentityRole, &str),
-        defaults: &str,
+        ClientSettings { managed, defaults }: &ClientSettings,
     ) -> Result<()> {
-        let identity = config.identities().into_iter().find(|it| it.role == role && it.id == name);
-        let files = config.credential_files(&identity.expect("the file lists the name"));
+        let files = credential_files(config, role, name);
         let (certificate, key) = (file_name(&files.certificate), file_name(&files.key));
         let settings = format!(
             "TANDEM_CACERT=ca.pem\nTANDEM_CERT={certificate}\nTANDEM_KEY={key}\n{defaults}"
         );
-        let standbys = config.standbys().iter().filter(|it| !it.is_witness).map(|it| &it.addresses);
-        let metaservers = [&config.addresses().meta].into_iter().chain(standbys);
-        let endpoints = Vec::from_iter(metaservers.map(|it| it.client_advertise.to_string()));
+        let managed = format!("TANDEM_ENDPOINTS={}\n{managed}", endpoints(config).join(","));
         self.put_credentials(config, directory, &[files])?;
         let file = format!("{directory}/{name}.env");
-        self.call("put_settings", &[&file, &endpoints.join(","), &settings]);
+        self.call("put_settings", &[&file, managed.trim_end(), &settings]);
         Ok(())
     }
 
     fn add_sidecar(&mut self, config: &ClusterConfig, client: &str, port: usize) -> Result<()> {
         let defaults = format!("TANDEM_RESP={port}\nOPTIONS=\n");
-        self.put_client(config, SIDECAR_DIRECTORY, (IdentityRole::Client, client), &defaults)?;
+        let settings = ClientSettings { managed: String::new(), defaults };
+        self.put_client(config, SIDECAR_DIRECTORY, (IdentityRole::Client, client), &settings)?;
         let users = sidecar_users(config, client);
-        self.put_users(config, client, users)?;
+        self.put_users(config, client, &users)?;
         let keys = match users.len() {
             0 => String::new(),
             count => format!(", with the keys of {}", counted(count, "other client")),
@@ -214,11 +247,8 @@ impl Bundle {
     }
 
     /// Installs the credentials of `users` for the sidecar of `client`, and removes earlier ones.
-    fn put_users(&mut self, config: &ClusterConfig, client: &str, users: &[String]) -> Result<()> {
-        let files_of = |name: &str| {
-            let (cluster, id) = (config.name().to_owned(), name.to_owned());
-            config.credential_files(&Identity { cluster, role: IdentityRole::Client, id })
-        };
+    fn put_users(&mut self, config: &ClusterConfig, client: &str, users: &[&str]) -> Result<()> {
+        let files_of = |name: &str| credential_files(config, IdentityRole::Client, name);
         let directory =
             format!("{SIDECAR_DIRECTORY}/{}", file_name(&files_of(client).users_directory()));
         let mut kept = vec![directory.clone()];
@@ -233,20 +263,48 @@ impl Bundle {
     }
 
     fn add_archiver(&mut self, config: &ClusterConfig) -> Result<()> {
-        let defaults = "OPTIONS=\"--keep 7d\"\n";
-        self.put_client(config, "/etc/tandem/archiver", (IdentityRole::Admin, ARCHIVER), defaults)?;
+        let defaults = "OPTIONS=\"--keep 7d\"\n".to_owned();
+        let settings = ClientSettings { managed: String::new(), defaults };
+        self.put_client(config, ARCHIVER_DIRECTORY, (IdentityRole::Admin, ARCHIVER), &settings)?;
+        // A restore runs on the archive's host, with this client file.
+        let files = credential_files(config, IdentityRole::Admin, ARCHIVER);
+        let client_file = format!(
+            "endpoints = [\"{}\"]\ncacert = \"ca.pem\"\ncert = \"{}\"\nkey = \"{}\"\n",
+            endpoints(config).join("\", \""),
+            file_name(&files.certificate),
+            file_name(&files.key)
+        );
+        self.call("put", &[&format!("{ARCHIVER_DIRECTORY}/client.toml"), &client_file]);
         self.start("archiver".to_owned(), ARCHIVER_UNIT, "");
         Ok(())
     }
 }
 
+fn credential_files(config: &ClusterConfig, role: IdentityRole, name: &str) -> CredentialFiles {
+    let (cluster, id) = (config.name().to_owned(), name.to_owned());
+    config.credential_files(&Identity { cluster, role, id })
+}
+
+/// The client addresses of the metaservers that can become active.
+fn endpoints(config: &ClusterConfig) -> Vec<String> {
+    let standbys = config.standbys().iter().filter(|it| !it.is_witness).map(|it| &it.addresses);
+    let metaservers = [&config.addresses().meta].into_iter().chain(standbys);
+    metaservers.map(|addresses| addresses.client_advertise.to_string()).collect()
+}
+
+/// The clients that get a bundle with a local sidecar.
+fn application_clients(config: &ClusterConfig) -> Vec<&str> {
+    let clients = config.clients().iter().map(String::as_str);
+    clients.filter(|&client| client != node_sidecars::CLIENT).collect()
+}
+
 /// The other clients that can be Redis users of a client's sidecar. Only the first client has
 /// them, and only if their keys give its hosts no further access to data.
-fn sidecar_users<'a>(config: &'a ClusterConfig, client: &str) -> &'a [String] {
+fn sidecar_users<'a>(config: &'a ClusterConfig, client: &str) -> Vec<&'a str> {
     let writes_all = config.access().of(client).is_none_or(|grant| grant.writes(b""));
-    match config.clients() {
-        [first, others @ ..] if first == client && writes_all => others,
-        _ => &[],
+    match application_clients(config).split_first() {
+        Some((&first, others)) if first == client && writes_all => others.to_vec(),
+        _ => Vec::new(),
     }
 }
 

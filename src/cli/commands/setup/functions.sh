@@ -93,11 +93,11 @@ keep_only() {
     done
 }
 
-# put_settings FILE ENDPOINTS DEFAULTS: an existing file keeps everything but its endpoints.
+# put_settings FILE MANAGED DEFAULTS: an existing file keeps everything but the managed variables.
 put_settings() {
     others=$3
-    [ ! -f "$1" ] || others=$(sed '/^TANDEM_ENDPOINTS=/d' "$1")
-    put "$1" "$(printf 'TANDEM_ENDPOINTS=%s\n%s' "$2" "$others")
+    [ ! -f "$1" ] || others=$(sed "$(printf '%s\n' "$2" | sed 's|\([^=]*=\).*|/^\1/d|')" "$1")
+    put "$1" "$(printf '%s\n%s' "$2" "$others")
 "
 }
 
@@ -119,6 +119,15 @@ remove_metaserver() {
         systemctl disable --quiet --now tandem-meta.service
         rm /etc/tandem/certs/meta.key /etc/tandem/certs/meta.pem
         echo "tandem-meta.service is stopped and disabled"
+    fi
+}
+
+# On a host that no longer has a node sidecar.
+remove_node_sidecar() {
+    if [ -f /etc/tandem/sidecar/node-sidecar.tls.key ]; then
+        systemctl disable --quiet --now tandem-sidecar@node-sidecar.service
+        rm -f /etc/tandem/sidecar/node-sidecar.* /etc/tandem/sidecar/client-node-sidecar.*
+        echo "tandem-sidecar@node-sidecar.service is stopped and disabled"
     fi
 }
 

@@ -6,6 +6,7 @@
 mod bundles;
 mod cluster_file;
 mod host;
+pub mod node_sidecars;
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,6 +25,7 @@ use tandem_server::{Exit, print_stderr};
 use self::bundles::Bundle;
 use self::cluster_file::NewCluster;
 use self::host::HostName;
+use self::node_sidecars::ConnectionDetails;
 use crate::command::{CliCommand, CommandSyntax, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
@@ -59,6 +61,10 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 2, requires = "hosts")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
     workers: u16,
+    /// Run a Redis sidecar on each host with a server, which applications reach with TLS and a
+    /// namespace's password. Later runs keep these sidecars.
+    #[arg(long)]
+    sidecars: bool,
     /// Give the server and the metaserver of the host OLD to the host NEW [default: none]
     #[arg(long, value_name = "OLD=NEW", conflicts_with = "hosts", value_parser = replacement)]
     replace: Option<(HostName, HostName)>,
@@ -72,7 +78,7 @@ pub struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
-  tandem setup node-1 node-2 node-3 --dir prod
+  tandem setup node-1 node-2 node-3 --sidecars --dir prod
   tandem setup --replace node-1=node-4 --dir prod
   tandem setup 10.0.0.1 10.0.0.2 --witness 10.0.0.3 --dir two-hosts";
 
@@ -80,6 +86,7 @@ Examples:
 struct SetupTask {
     file: PathBuf,
     change: FileChange,
+    adds_sidecars: bool,
     renew: bool,
 }
 
@@ -100,7 +107,7 @@ impl CliCommand for Args {
     const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };
 
     fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let Args { hosts, witness, zones, name, workers, replace, renew, dir } = self;
+        let Args { hosts, witness, zones, name, workers, sidecars, replace, renew, dir } = self;
         // A list may be written as `a, b, c`.
         let is_given = |text: &&String| !text.trim().is_empty();
         let change = match replace {
@@ -116,7 +123,7 @@ impl CliCommand for Args {
             }
         };
         let file = dir.map_or_else(|| globals.config.clone(), |dir| dir.join("cluster.toml"));
-        Ok(ValidatedTask::local(SetupTask { file, change, renew }))
+        Ok(ValidatedTask::local(SetupTask { file, change, adds_sidecars: sidecars, renew }))
     }
 }
 
@@ -124,13 +131,18 @@ impl LocalTask for SetupTask {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let (config, bundles) =
             self.write().map_err(|error| CommandError::usage(format!("{error:#}")))?;
+        let connection = ConnectionDetails::of(&config);
         if globals.format == OutputFormat::Json {
             let describe = |Bundle { path, services, .. }: &Bundle| {
                 let file = path.to_string_lossy();
                 json!({ "file": file, "services": services })
             };
             let bundles = Vec::from_iter(bundles.iter().map(describe));
-            output::json(&json!({ "config": self.file.to_string_lossy(), "bundles": bundles }))?;
+            let mut result = json!({ "config": self.file.to_string_lossy(), "bundles": bundles });
+            if let Some(connection) = connection {
+                result["sidecars"] = connection.json();
+            }
+            output::json(&result)?;
             return Ok(Exit::Success);
         }
         let paths = Vec::from_iter(bundles.iter().map(|it| it.path.display().to_string()));
@@ -149,13 +161,18 @@ impl LocalTask for SetupTask {
                 "Run the new bundle on every host, also on those that run already."
             ))?;
         }
+        if let Some(connection) = connection {
+            output::line(format_args!("\n{}", connection.text()))?;
+        }
         Ok(Exit::Success)
     }
 }
 
 fn check_expiry(config: &ClusterConfig) -> Result<()> {
-    for identity in config.identities() {
-        let file = config.credential_files(&identity).certificate;
+    let identities = config.identities().into_iter().map(|it| config.credential_files(&it));
+    let hosts = node_sidecars::hosts(config).into_iter();
+    let redis = hosts.map(|host| node_sidecars::tls_files(config, &host));
+    for file in identities.chain(redis).map(|files| files.certificate) {
         let days = CertificateInfo::read(&read(&file)?)?.days_left(clock::wall_clock());
         let (file, remedy) = (file.display(), "run `tandem setup --renew`");
         ensure!(days >= 0, "{file} has expired; {remedy}");
@@ -184,6 +201,7 @@ impl SetupTask {
             config.ca_file().display()
         );
         init(&config, IssueOptions { force: self.renew, ..IssueOptions::default() })?;
+        node_sidecars::create_secrets(&config)?;
         check_expiry(&config)?;
         if current.as_ref() != Some(&text) {
             LockedDirectory::lock(persist::parent(&self.file))?.write_public(&self.file, &text)?;
@@ -198,21 +216,29 @@ impl SetupTask {
             && old != new
         {
             locked.remove(&bundles::host_path(&destination, old))?;
+            node_sidecars::remove_certificate(&config, old)?;
         }
         Ok((config, bundles))
     }
 
     fn new_text(&self, current: Option<&str>) -> Result<String> {
+        let text = self.text_with_hosts(current)?;
+        let lacks_sidecars = !node_sidecars::are_enabled(&ClusterConfig::parse(&text, &self.file)?);
+        Ok(if self.adds_sidecars && lacks_sidecars { node_sidecars::enable(&text) } else { text })
+    }
+
+    fn text_with_hosts(&self, current: Option<&str>) -> Result<String> {
         let file = self.file.display();
         match (&self.change, current) {
             (FileChange::Create(cluster), _) => {
                 let text = cluster.text();
+                let with_sidecars = node_sidecars::enable(&text);
                 ensure!(
-                    current.is_none_or(|current| current == text),
+                    current.is_none_or(|current| current == text || current == with_sidecars),
                     "{file} exists already; for another cluster, give --dir a new directory. To \
                      add a host to this one, edit the file, and run `tandem setup` without hosts"
                 );
-                Ok(text)
+                Ok(current.map_or(text, str::to_owned))
             }
             (_, None) => bail!(
                 "{file} does not exist; for a new cluster, name its hosts, as in `tandem setup \

@@ -2,7 +2,7 @@
 # Sourced by the shell that runs docs/deploy.md, in private namespaces. Defines `ssh` and `scp`, which
 # reach mock hosts. Each host has its own network, /etc, /usr/bin and /var/lib.
 mocks=$(dirname "${BASH_SOURCE[0]}")
-hosts=(node-1 node-2 node-3 node-4 app-1 backup-1)
+hosts=(node-1 node-2 node-3 node-4 app-1 backup-1 old-shop old-blog)
 
 mount -t tmpfs tmpfs /run
 mkdir -p /run/hosts /run/programs /run/systemd hosts home/.cargo/bin work

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use rustls::RootCertStore;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
 use serde::Serialize;
 use tandem_config::{ClusterConfig, CredentialFiles};
@@ -24,6 +24,7 @@ use time::OffsetDateTime;
 use crate::authority::Pem;
 use crate::directory::{PairState, insecure_mode, pair_state, read};
 use crate::info::{CertificateInfo, format_time, sections};
+use crate::redis::RedisCertificate;
 use crate::scope::CheckScope;
 
 /// A certificate that expires within this time causes a warning.
@@ -61,6 +62,9 @@ pub fn check_scope(scope: &CheckScope, now: OffsetDateTime) -> Vec<Finding> {
     let authorities = validator.authorities();
     for (identity, files) in &scope.leaves {
         validator.check_leaf(identity, files, &authorities);
+    }
+    for leaf in &scope.redis {
+        validator.check_redis(leaf, &authorities);
     }
     validator.findings
 }
@@ -156,6 +160,20 @@ impl Validator<'_> {
         if files.key.exists() {
             self.check_key(files, certificate, &renew);
         }
+    }
+
+    fn check_redis(&mut self, leaf: &RedisCertificate, authorities: &[CertificateDer<'static>]) {
+        let RedisCertificate { files, hosts } = leaf;
+        let renew = self.command(&format!("issue-redis '{}' --force", hosts.join("' '")));
+        let found = self.certificates(&files.certificate, &renew);
+        let Some((info, certificate)) = found.first() else { return };
+        if self.check_validity(info, &files.certificate, &renew)
+            && !authorities.is_empty()
+            && let Err(error) = verify_server(authorities, certificate, self.now)
+        {
+            self.problem(&files.certificate, format!("{error:#}"), &renew);
+        }
+        self.check_key(files, certificate, &renew);
     }
 
     /// Loads the certificates at `path`. Reports a problem and returns none if any is unreadable.
@@ -257,6 +275,15 @@ pub(crate) fn is_signed_by(leaf: &Path, ca: &Pem) -> Result<bool> {
     Ok(verify_client(&[ca], certificate, &intermediates, valid_from).is_ok())
 }
 
+/// Whether the Redis certificate at `leaf` was issued by `ca`.
+pub(crate) fn is_redis_signed_by(leaf: &Path, ca: &Pem) -> Result<bool> {
+    let found = certificates(leaf)?;
+    let Some((info, certificate)) = found.first() else { return Ok(false) };
+    let ca = CertificateDer::from_pem_slice(ca.certificate.as_bytes())
+        .map_err(|error| anyhow!("no certificate in PEM format: {error}"))?;
+    Ok(verify_server(&[ca], certificate, info.not_before).is_ok())
+}
+
 fn key_matches(path: &Path, certificate: &CertificateDer<'_>) -> Result<()> {
     let key = PrivateKeyDer::from_pem_slice(read(path)?.as_bytes())
         .map_err(|error| anyhow!("no private key in PEM format: {error}"))?;
@@ -305,6 +332,19 @@ fn verify_client(
         .context("invalid CA certificate")?
         .verify_client_cert(certificate, intermediates, unix_time(now)?)?;
     Ok(())
+}
+
+/// Checks that clients that trust `authorities` accept the certificate for the hosts that it names.
+fn verify_server(
+    authorities: &[CertificateDer<'static>],
+    certificate: &CertificateDer<'_>,
+    now: OffsetDateTime,
+) -> Result<()> {
+    let (certificate, roots) = (ParsedCertificate::try_from(certificate)?, roots(authorities)?);
+    let algorithms = default_provider().signature_verification_algorithms.all;
+    let now = unix_time(now)?;
+    verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms)
+        .context("not valid for TLS server authentication")
 }
 
 fn roots(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>> {

@@ -7,12 +7,13 @@ mod check;
 mod rotation;
 mod scope;
 
-use tandem_pki::{authority, directory, info, init};
+use tandem_pki::{authority, directory, info, init, redis};
 
 pub use authority::{Authority, Pem, Validity, issue_leaf, make_ca};
 pub use check::{Finding, Level, check, check_scope};
 pub use directory::{LockedDirectory, PairState};
 pub use info::CertificateInfo;
 pub use init::{IssueOptions, Issued, init, issue};
+pub use redis::{RedisCertificate, existing as redis_certificates, issue as issue_redis};
 pub use rotation::{add_ca, retire_ca};
 pub use scope::CheckScope;

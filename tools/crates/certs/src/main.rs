@@ -12,7 +12,8 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Serialize;
 use tandem_certs::{
-    CertificateInfo, CheckScope, IssueOptions, Level, add_ca, check_scope, init, issue, retire_ca,
+    CertificateInfo, CheckScope, IssueOptions, Level, add_ca, check_scope, init, issue,
+    issue_redis, redis_certificates, retire_ca,
 };
 use tandem_config::{ClientConfig, ClusterConfig};
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
@@ -78,6 +79,20 @@ enum Command {
         /// Server ID, client name or admin name. Omit it for meta.
         #[arg(required_if_eq_any([("role", "server"), ("role", "client"), ("role", "admin")]))]
         id: Option<String>,
+        #[command(flatten)]
+        cluster: ConfigArgs,
+        #[command(flatten)]
+        issuing: IssueArgs,
+    },
+    /// Issue the certificate that a Redis sidecar presents to applications.
+    ///
+    /// It is written to redis-HOST.pem, after the first host, and is not valid within the cluster.
+    /// A certificate that has these hosts is kept unless --force is given. `init --force` also
+    /// renews it.
+    IssueRedis {
+        /// DNS names or IP addresses at which applications reach the sidecar.
+        #[arg(required = true, value_name = "HOST")]
+        hosts: Vec<String>,
         #[command(flatten)]
         cluster: ConfigArgs,
         #[command(flatten)]
@@ -242,6 +257,13 @@ fn run(command: Command) -> Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
+        Command::IssueRedis { hosts, cluster, issuing: IssueArgs { validity, force } } => {
+            let options = IssueOptions { validity, force, ..IssueOptions::default() };
+            let issued = issue_redis(&ClusterConfig::load(&cluster.config)?, &hosts, options)?;
+            let verb = if issued.new { "created" } else { "kept" };
+            writeln!(std::io::stdout(), "{verb:7}  {}", issued.certificate.display())?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::AddCa { cluster, ca_validity } => {
             let config = ClusterConfig::load(&cluster.config)?;
             add_ca(&config, ca_validity)?;
@@ -319,7 +341,7 @@ fn report(scope: &CheckScope, format: Format) -> Result<ExitCode> {
                 writeln!(out, "{level}: {}: {}", finding.file.display(), finding.problem)?;
                 writeln!(out, "  remedy: {}", finding.remedy)?;
             }
-            let (count, cluster) = (scope.leaves.len() + 1, &scope.cluster);
+            let (count, cluster) = (scope.leaves.len() + scope.redis.len() + 1, &scope.cluster);
             if findings.is_empty() && scope.is_partial {
                 let names: Vec<String> = scope.leaves.iter().map(|it| it.0.file_stem()).collect();
                 writeln!(
@@ -341,6 +363,8 @@ fn all_files(config: &Path) -> Result<Vec<PathBuf>> {
     let config = ClusterConfig::load(config)?;
     let leaves = config.identities();
     let leaves = leaves.iter().map(|identity| config.credential_files(identity).certificate);
+    let redis = redis_certificates(&config)?.into_iter().map(|leaf| leaf.files.certificate);
+    let leaves = leaves.chain(redis);
     let files: Vec<PathBuf> =
         std::iter::once(config.ca_file()).chain(leaves).filter(|file| file.exists()).collect();
     if files.is_empty() {
@@ -386,7 +410,13 @@ fn show(files: &[PathBuf], format: Format) -> Result<ExitCode> {
                 .map(str::to_owned),
             ];
             for ShowEntry { file, days_left, info } in &shown {
-                let identity = if info.ca { "(the CA)".to_owned() } else { info.uris.join(" ") };
+                let identity = if info.ca {
+                    "(the CA)".to_owned()
+                } else if info.is_for_redis() {
+                    format!("(Redis at {})", info.hosts().join(" "))
+                } else {
+                    info.uris.join(" ")
+                };
                 let minute = format_description!("[year]-[month]-[day] [hour]:[minute]");
                 rows.push([
                     file.display().to_string(),

@@ -17,10 +17,11 @@ use anyhow::{Result, bail, ensure};
 use tandem_config::ClusterConfig;
 
 use crate::authority::{Validity, make_ca};
-use crate::check::is_signed_by;
+use crate::check::{is_redis_signed_by, is_signed_by};
 use crate::directory::{LockedDirectory, read};
 use crate::info::sections;
 use crate::init::{ca_files, check_cluster, load_ca};
+use crate::redis;
 
 /// Where the old CA's key is saved until that CA is retired, so that an operator can restore it to
 /// cancel the rotation.
@@ -81,6 +82,14 @@ pub fn retire_ca(config: &ClusterConfig) -> Result<usize> {
                 identity.id
             );
         }
+    }
+    for leaf in redis::existing(config)? {
+        ensure!(
+            is_redis_signed_by(&leaf.files.certificate, authority.pem())?,
+            "{} is still signed by an old CA and would be rejected; renew it first with: \
+             tandem-certs init --force",
+            leaf.files.certificate.display()
+        );
     }
     // Only between `add_ca` and this step is the saved key known to be that of a retired CA.
     if others > 0 {

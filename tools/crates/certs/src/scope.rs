@@ -8,6 +8,7 @@ use tandem_protocol::identity::Identity;
 
 use crate::directory::read;
 use crate::info::CertificateInfo;
+use crate::redis::{self, RedisCertificate};
 
 /// The files to check.
 #[derive(Clone, Debug)]
@@ -16,6 +17,7 @@ pub struct CheckScope {
     /// The key is checked only if it exists.
     pub ca: CredentialFiles,
     pub leaves: Vec<(Identity, CredentialFiles)>,
+    pub redis: Vec<RedisCertificate>,
     /// Whether the cluster has further certificates, which are not checked.
     pub is_partial: bool,
     /// The path of `cluster.toml`, for the commands in remedies.
@@ -31,6 +33,8 @@ impl CheckScope {
             cluster: config.name().to_owned(),
             ca: CredentialFiles { certificate: config.ca_file(), key: config.ca_key_file() },
             leaves: config.identities().into_iter().map(with_files).collect(),
+            // An unreadable directory is reported for the CA.
+            redis: redis::existing(config).unwrap_or_default(),
             is_partial: false,
             config: Some(config.path().to_owned()),
         }
@@ -63,6 +67,7 @@ impl CheckScope {
             cluster: config.cluster_name.clone().unwrap_or_else(|| first.cluster.clone()),
             ca: CredentialFiles { certificate: config.ca_file, key: PathBuf::new() },
             leaves,
+            redis: Vec::new(),
             is_partial: true,
             config: None,
         })

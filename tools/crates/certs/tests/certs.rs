@@ -482,3 +482,32 @@ fn the_version_names_the_commit() {
         assert_eq!(commit, "unknown commit");
     }
 }
+
+#[test]
+fn redis_certificates_take_part_in_renewals_checks_and_rotations() {
+    let fixture = Fixture::initialized("redis");
+    let text = |file: &str| fs::read_to_string(fixture.certs(file)).expect("readable");
+    assert_contains(&fixture.success(&["issue-redis", "node.example"]), "created");
+    assert_contains(&fixture.success(&["issue-redis", "node.example"]), "kept");
+    assert_contains(&fixture.success(&["issue-redis", "node.example", "10.0.0.1"]), "created");
+    fixture.assert_fails(&["issue-redis", "node:6378"], "is not a host");
+    let old = ["redis-node.example.pem", "redis-node.example.key"].map(|file| (file, text(file)));
+    // A certificate from elsewhere is not the tool's to renew.
+    let own = text("meta.pem");
+    fs::write(fixture.certs("redis-own.pem"), &own).expect("written");
+
+    fixture.success(&["add-ca"]);
+    fixture.success(&["init", "--force"]);
+    assert_contains(&fixture.success(&["show", "--all"]), "(Redis at node.example 10.0.0.1)");
+    assert_eq!(text("redis-own.pem"), own);
+    let restore_old = || {
+        old.iter().for_each(|(file, text)| fs::write(fixture.certs(file), text).expect("written"));
+    };
+    restore_old();
+    fixture.assert_fails(&["retire-ca"], "redis-node.example.pem is still signed by an old CA");
+    fixture.success(&["init", "--force"]);
+    fixture.success(&["retire-ca"]);
+    fixture.success(&["check"]);
+    restore_old();
+    fixture.assert_problem("issue-redis 'node.example' '10.0.0.1' --force");
+}
