@@ -22,7 +22,7 @@ def issue(api, namespace, directory, renew=False):
         ca = issuers[namespace, spec["issuerRef"]["name"]]["spec"].get("ca", {"secretName": name})["secretName"]
         options = ["-addext", f"basicConstraints=critical,CA:{str(spec.get('isCA', False)).upper()}"]
         if ca != name:
-            names = [f"URI:{it}" for it in spec["uris"]] + [f"DNS:{it}" for it in spec["dnsNames"]]
+            names = [f"URI:{it}" for it in spec.get("uris", [])] + [f"DNS:{it}" for it in spec["dnsNames"]]
             usages = [EXTENDED_USAGES[it] for it in spec["usages"] if it in EXTENDED_USAGES]
             options += ["-CA", directory / f"{ca}.crt", "-CAkey", directory / f"{ca}.key"]
             options += ["-addext", f"subjectAltName={','.join(names)}", "-addext", f"extendedKeyUsage={','.join(usages)}"]

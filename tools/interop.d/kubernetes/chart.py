@@ -53,6 +53,8 @@ VALID = {
         **dict.fromkeys(["server", "meta", "admin"], POD_VALUES),
         "backup": POD_VALUES | {"enabled": True},
         "archive": POD_VALUES | {"enabled": True, "maxSize": "40GiB"},
+        "sidecars": POD_VALUES | {"enabled": True, "existingSecret": "shared", "extraArgs": ["--timeout=15s"]},
+        "namespaces": {"shop": {"existingSecret": "shop"}, "blog": {}},
     },
     # Its cluster.toml exceeds Linux's limit of 128 KiB for a variable.
     "large": {"server": {"count": 48, "workers": 32}},
@@ -95,6 +97,8 @@ VALID = {
                 "secretKeys": {"ca": "ca.crt", "certificate": "tls.crt", "key": "tls.key", "password_file": "password"},
             },
         },
+        "sidecars": {"enabled": True, "extraHosts": ["redis.example"]},
+        "namespaces": {"shop": {"size": "20GiB", "databases": 32, "cache_databases": [2], "flush": False, "sharded": True}},
         "admin": {"mountBackups": True},
         "backup": {"enabled": True},
         "example": {"enabled": True},
@@ -117,6 +121,10 @@ INVALID = {
     "server.stopWaitSeconds=150": "terminationGracePeriodSeconds",
     "admin.mountBackups=true": "needs a volume",
     "access.other.requests=5": "add that name to clients",
+    "namespaces.Shop_1.flush=true": "Shop_1",
+    "namespaces.default.flush=true": "shared keyspace",
+    "namespaces.shop.size=20Gi": "size",
+    "sidecars.enabled=true,sidecars.count=null": "--reset-then-reuse-values",
     "clients={Shop_1}": "clients",
     "cluster.replicas=many": "replicas",
     "meta.rebuild.without={4}": "lists server 4",
@@ -218,7 +226,10 @@ def check_integration(objects):
         assert image == f"mirror.example:5000/team/tandem@{DIGEST}" and spec["imagePullSecrets"] == [{"name": "mirror"}]
         assert spec.get("serviceAccountName") == (None if component == "check" else "integrated-tandem"), component
     assert objects["ServiceAccount", "integrated-tandem"]["metadata"]["annotations"] == {"role": "backups"}
-    for component in COMPONENTS:
+    assert [name for kind, name in objects if kind == "Secret"] == ["namespace-blog"]
+    redis, _ = objects["NetworkPolicy", "sidecar"]["spec"]["ingress"]
+    assert [it["port"] for it in redis["ports"]] == [6378, 26379] and "ipBlock" in redis["from"][1]
+    for component in [*COMPONENTS, "sidecar"]:
         metadata, spec = pods[component]["metadata"], pods[component]["spec"]
         (container,) = spec["containers"]
         assert metadata["annotations"]["mesh"] == "off" and metadata["labels"]["tier"] == "data", component
@@ -300,6 +311,7 @@ def check_existing_release(api, old_chart):
 
     # Without these, the values are those that --reuse-values provides after an older chart.
     absent = ["global", "commonLabels", "serviceAccount", "networkPolicy", "serviceMonitor", "archive", "meta.store"]
+    absent += ["sidecars", "namespaces"]
     absent += [f"{component}.{key}" for component in COMPONENTS[:-1] for key in POD_VALUES]
     render("absent", CHART, "--set=backup.enabled=true,example.enabled=true", *(f"--set={it}=null" for it in absent))
     assert upgrade("--reuse-values") == 1

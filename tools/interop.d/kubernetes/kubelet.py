@@ -83,7 +83,11 @@ class Container:
             label = re.fullmatch(r"metadata\.labels\['(.*)'\]", path)
             return pod.labels.get(label[1], "") if label else fields[path]
 
-        return {it["name"]: value(it) for it in self.spec.get("env", [])}
+        variables = {}
+        for variable in self.spec.get("env", []):
+            # $(NAME) refers to an earlier variable.
+            variables[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda it: variables.get(it[1], it[0]), value(variable))
+        return variables
 
     def command_line(self, command):
         """Runs `command` with this container's variables, volumes and network."""

@@ -12,6 +12,7 @@ from pathlib import Path
 import chart
 import dns
 import installations
+import namespaces
 from control_plane import ControlPlane
 from kubelet import Kubelet, create_network
 
@@ -31,6 +32,7 @@ def main():
         "secret": lambda kubelet, say: installations.with_secret(kubelet, say, options.set),
         "cert-manager": lambda kubelet, say: installations.with_cert_manager(kubelet, say, options.set, old_chart),
         "migration": lambda kubelet, say: installations.with_migration(kubelet, say, options.set, old_chart),
+        "namespaces": lambda kubelet, say: namespaces.check(kubelet, say, options.set),
     }
     if not set(options.parts) <= parts.keys():
         parser.error(f"the parts are {', '.join(parts)}")

@@ -42,6 +42,11 @@ admins: [ops]  # the admin pod, the jobs and the archiver use the first
 access: {}  # the [access] section, such as {app: {write: [shop/]}}
 extraConfig: ""  # TOML text with [elastic], [[keys]] or [[cache]] sections
 
+# Tandem's namespaces by name, with the keys of [[namespace]] in docs/configuration.md, such as
+# {shop: {size: 20GiB, cache_databases: [2]}, blog: {}}. Each gets the Secret <fullname>-namespace-NAME,
+# unless its `existingSecret` names a Secret with the key `password`. Changes restart no pod.
+namespaces: {}
+
 certificates:
   # A Secret with the files of tandem-certs, except ca.key. Default: <fullname>-certs.
   secretName: ""
@@ -116,11 +121,31 @@ meta:
   extraVolumes: []
   extraVolumeMounts: []
 
+# Redis sidecars that the applications in other pods reach with TLS and a namespace's password, at the
+# Service <fullname>-redis or as Sentinel clients.
+sidecars:
+  enabled: false
+  count: 3
+  extraHosts: []  # further DNS names for their certificate
+  existingSecret: ""  # its key `password` protects the shared keyspace; default: a generated one
+  extraArgs: []  # such as [--timeout=15s]
+  resources:
+    requests: {cpu: 500m, memory: 256Mi}
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podAnnotations: {}
+  podLabels: {}
+  env: []
+  extraVolumes: []
+  extraVolumeMounts: []
+
 podDisruptionBudgets: true
 upgradeCheck: true  # a hook that tries the image and cluster.toml before an installation or upgrade
 
-# Restricts the incoming traffic of servers and metaservers. The lists have NetworkPolicy peers. The
-# release's own pods are always admitted.
+# Restricts the incoming traffic of servers, metaservers and sidecars. The lists have NetworkPolicy
+# peers. The release's own pods are always admitted.
 networkPolicy:
   enabled: false
   clients: [{podSelector: {}}]  # default: all pods of the namespace

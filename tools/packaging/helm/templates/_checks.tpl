@@ -20,7 +20,7 @@
 {{- if and $server.memoryCapacity (ne (.Values.cluster.engine | default "") "memory") }}
 {{- fail "server.memoryCapacity needs cluster.engine=memory: for the durable engine, set cluster.memory_budget" }}
 {{- end }}
-{{- range $section, $keys := dict "archive" (list "keep" "fullEvery" "storage") "networkPolicy" (list "clients" "monitoring") }}
+{{- range $section, $keys := dict "archive" (list "keep" "fullEvery" "storage") "networkPolicy" (list "clients" "monitoring") "sidecars" (list "count") }}
 {{- $values := get $.Values $section | default dict }}
 {{- range $keys }}
 {{- if and $values.enabled (not (hasKey $values .)) }}
@@ -48,9 +48,12 @@
 {{- fail (printf "meta.rebuild.without lists server %d, which exceeds server.count" (int .)) }}
 {{- end }}
 {{- end }}
+{{- if hasKey (.Values.namespaces | default dict) "default" }}
+{{- fail "the name default means the shared keyspace: give that entry of namespaces another name" }}
+{{- end }}
 {{- include "tandem.validateCertManager" .Values.certificates.certManager }}
 {{- range $name, $_ := .Values.access }}
-{{- if not (has $name (append $.Values.clients "*")) }}
+{{- if not (has $name (append (include "tandem.clients" $ | fromJsonArray) "*")) }}
 {{- fail (printf "access has an entry for %q: add that name to clients" $name) }}
 {{- end }}
 {{- end }}

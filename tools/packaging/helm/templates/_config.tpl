@@ -106,7 +106,7 @@ zone = {{ toJson . }}
 {{- end }}
 {{- end }}
 {{- end }}
-{{- range .Values.clients }}
+{{- range include "tandem.clients" . | fromJsonArray }}
 
 [[client]]
 name = {{ toJson . }}
@@ -120,6 +120,13 @@ name = {{ toJson . }}
 
 [access.{{ toJson $name }}]
 {{- include "tandem.tomlKeys" $rules }}
+{{- end }}
+{{- range $name, $options := .Values.namespaces }}
+
+[[namespace]]
+name = {{ toJson $name }}
+password_file = "passwords/{{ $name }}"
+{{- include "tandem.tomlKeys" (omit $options "existingSecret") }}
 {{- end }}
 {{- with .Values.extraConfig }}
 

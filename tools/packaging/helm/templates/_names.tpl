@@ -83,6 +83,19 @@ labels:
 {{ include "tandem.fullname" (first .) }}-{{ index . 1 }}-{{ last . }}.{{ include "tandem.serviceHost" (initial .) }}
 {{- end }}
 
+{{/* The names in the sidecars' certificate, as JSON. The first one also names its file. */}}
+{{- define "tandem.sidecarHosts" -}}
+{{- $service := printf "%s-redis" (include "tandem.fullname" .) }}
+{{- $hosts := list (include "tandem.serviceHost" (list . "redis")) (print "*." (include "tandem.serviceHost" (list . "sidecar"))) }}
+{{- $short := list $service (print $service "." .Release.Namespace) (print $service "." .Release.Namespace ".svc") }}
+{{- concat $hosts $short (.Values.sidecars.extraHosts | default list) | toJson }}
+{{- end }}
+
+{{/* The names of all clients, as JSON. */}}
+{{- define "tandem.clients" -}}
+{{- concat .Values.clients ((.Values.sidecars).enabled | empty | ternary list (list "node-sidecar")) | uniq | toJson }}
+{{- end }}
+
 {{- define "tandem.wildcard" -}}
 {{ ternary "[::]" "0.0.0.0" (eq .Values.ipFamily "IPv6") }}
 {{- end }}

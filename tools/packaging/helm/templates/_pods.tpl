@@ -124,7 +124,7 @@ spec:
 {{- end }}
 {{- end }}
 
-{{/* Keeps the pods of a StatefulSet in different zones. Arguments: meta or server. */}}
+{{/* Keeps the pods of a StatefulSet in different zones. Arguments: the component. */}}
 {{- define "tandem.zoneSpread" -}}
 {{- $zones := (first .).Values.spread.zones }}
 {{- if ne $zones "none" -}}
@@ -165,6 +165,20 @@ topologySpreadConstraints:
 {{- /* A server that fails together with the active metaserver has to wait for a takeover. */}}
 {{- $preferred = append $preferred (dict "weight" 30 "podAffinityTerm" $terms.other) }}
 {{- $_ := set $rules "preferredDuringSchedulingIgnoredDuringExecution" $preferred }}
+{{- $_ = set $affinity "podAntiAffinity" $rules }}
+{{- end }}
+{{- toYaml $affinity }}
+{{- end }}
+
+{{/* The sidecars' `affinity`. They have no data, so separate nodes are only preferred. */}}
+{{- define "tandem.sidecarAffinity" -}}
+{{- $affinity := .Values.sidecars.affinity | default dict | deepCopy }}
+{{- if ne .Values.spread.nodes "none" }}
+{{- $rules := $affinity.podAntiAffinity | default dict }}
+{{- $selector := dict "matchLabels" (include "tandem.selector" (list . "sidecar") | fromYaml) }}
+{{- $rule := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector) }}
+{{- $preferred := $rules.preferredDuringSchedulingIgnoredDuringExecution | default list }}
+{{- $_ := set $rules "preferredDuringSchedulingIgnoredDuringExecution" (append $preferred $rule) }}
 {{- $_ = set $affinity "podAntiAffinity" $rules }}
 {{- end }}
 {{- toYaml $affinity }}

@@ -34,7 +34,7 @@ spec:
 {{- range $index := until (int .Values.server.count) }}
 {{- $_ := set $identities (printf "server-%d" (add1 $index)) (printf "server/%d" (add1 $index)) }}
 {{- end }}
-{{- range $role, $names := dict "client" .Values.clients "admin" .Values.admins }}
+{{- range $role, $names := dict "client" (include "tandem.clients" . | fromJsonArray) "admin" .Values.admins }}
 {{- range $names }}
 {{- $_ := set $identities (print $role "-" .) (print $role "/" .) }}
 {{- end }}
@@ -57,6 +57,23 @@ spec:
     {{- if has (dir $identity) (list "meta" "server") }}
     - server auth
     {{- end }}
+  duration: {{ include "tandem.duration" $manager.duration | quote }}
+  renewBefore: {{ include "tandem.duration" $manager.renewBefore | quote }}
+  privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always}
+{{- end }}
+{{- if (.Values.sidecars).enabled }}
+---
+# For the sidecars' Redis port. It has no identity, so no process of the cluster accepts it.
+apiVersion: cert-manager.io/v1
+kind: Certificate
+metadata:
+  {{- include "tandem.metadata" (list . "certificates" "redis") | nindent 2 }}
+spec:
+  secretName: {{ $fullname }}-redis-tls
+  issuerRef: {{ $manager.issuerRef | default (dict "name" (print $fullname "-ca")) | toJson }}
+  commonName: {{ $fullname }}-redis
+  dnsNames: {{ include "tandem.sidecarHosts" . }}
+  usages: [digital signature, server auth]
   duration: {{ include "tandem.duration" $manager.duration | quote }}
   renewBefore: {{ include "tandem.duration" $manager.renewBefore | quote }}
   privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always}
