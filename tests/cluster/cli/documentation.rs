@@ -265,6 +265,9 @@ $ ssh root@node-1 sh < bundles/node-1.sh
 tandem-sidecar@node-sidecar.service is stopped and disabled
 $ ssh root@node-1 ls /etc/tandem/sidecar
 ca.pem
+$ cp certs/meta.pem certs/redis-node-2.pem && tandem setup --replace node-2=node-4
+...
+$ cmp certs/meta.pem certs/redis-node-2.pem
 ```"#;
     run(&format!("source '{MOCKS}/network.sh'"), session);
 }

@@ -170,8 +170,7 @@ impl LocalTask for SetupTask {
 
 fn check_expiry(config: &ClusterConfig) -> Result<()> {
     let identities = config.identities().into_iter().map(|it| config.credential_files(&it));
-    let hosts = node_sidecars::hosts(config).into_iter();
-    let redis = hosts.map(|host| node_sidecars::tls_files(config, &host));
+    let redis = tandem_pki::redis::existing(config)?.into_iter().map(|leaf| leaf.files);
     for file in identities.chain(redis).map(|files| files.certificate) {
         let days = CertificateInfo::read(&read(&file)?)?.days_left(clock::wall_clock());
         let (file, remedy) = (file.display(), "run `tandem setup --renew`");

@@ -71,9 +71,12 @@ pub fn create_secrets(config: &ClusterConfig) -> Result<()> {
     Ok(())
 }
 
-/// Deletes the certificate of a host that has left the cluster.
+/// Deletes the certificate of a host that has left the cluster, unless it is the operator's own.
 pub fn remove_certificate(config: &ClusterConfig, host: &HostName) -> Result<()> {
     let CredentialFiles { certificate, key } = tls_files(config, host);
+    if !redis::existing(config)?.iter().any(|leaf| leaf.files.certificate == certificate) {
+        return Ok(());
+    }
     let directory = LockedDirectory::lock(config.certs())?;
     directory.remove(&certificate)?;
     directory.remove(&key)
