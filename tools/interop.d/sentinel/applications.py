@@ -73,10 +73,10 @@ class Application:
         return [Event(float(time), text) for time, found, text in lines if found == kind]
 
     def works_since(self, time: float) -> bool:
-        """Whether ten writes have succeeded since `time`, and a worker has run one of them."""
+        """Whether ten writes have succeeded since `time`, and a worker has caught up with them."""
         # The first of them may have been sent earlier.
         numbers = [event.text for event in self.events("acknowledged") if event.time > time][1:]
-        has_run = not self.workers or any(event.text in numbers for event in self.events("done"))
+        has_run = not self.workers or any(event.text in numbers[-3:] for event in self.events("done"))
         return len(numbers) >= 10 and has_run
 
     def stop_producing(self) -> None:
