@@ -67,6 +67,11 @@ def ask_sentinel(host: Host, command: str) -> str:
     return ""
 
 
+def counts_all_sentinels(host: Host) -> bool:
+    """A Sentinel also counts its failed peers. The option `min_other_sentinels` of redis-py relies on that."""
+    return "num-other-sentinels\r\n$1\r\n2\r\n" in ask_sentinel(host, "SENTINEL MASTERS")
+
+
 def tandem_configuration(hosts: list[Host]) -> str:
     text = '[cluster]\nname = "sentinel"\n[certs]\ndir = "certs"\n[[client]]\nname = "app"\n'
     text += '[[admin]]\nname = "ops"\n'

@@ -11,7 +11,7 @@ from itertools import product
 from pathlib import Path
 
 from applications import LIBRARIES, Application
-from deployments import START_SECONDS, STORES, holds_within, issue_certificate
+from deployments import START_SECONDS, STORES, counts_all_sentinels, holds_within, issue_certificate
 from installer import Unavailable
 from launcher import Cluster
 from namespaces import enter_private_network
@@ -72,7 +72,9 @@ def run(fault: str, store: str, options: argparse.Namespace) -> list[str]:
         with FAULTS[fault].apply(victim, others):
             time.sleep(FAULT_SECONDS)
             stuck = not_working(applications, RECOVERY_SECONDS)
-        failures = [f"{application.name} has not recovered during the fault" for application in stuck]
+            failures = [f"{application.name} has not recovered during the fault" for application in stuck]
+            if not all(map(counts_all_sentinels, others)):
+                failures.append("num-other-sentinels has dropped, so min_other_sentinels=2 would reject every Sentinel")
         if not holds_within(START_SECONDS, deployment.is_healthy):
             failures.append("the host has not rejoined")
         stuck = not_working(applications, RECOVERY_SECONDS)
