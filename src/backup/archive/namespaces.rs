@@ -53,6 +53,12 @@ pub fn at(
 }
 
 fn update(seen: &mut Vec<SavedNamespace>, mut current: Namespaces, now_ms: u64) {
+    // A resharded namespace has the latest options and passwords of its successor.
+    for saved in seen.iter_mut().filter(|it| current.deleted.contains_key(&it.prefix)) {
+        if let Some(successor) = current.successor_of(saved.prefix.id()) {
+            saved.namespace.clone_from(&current.live[&successor]);
+        }
+    }
     for saved in seen.iter_mut() {
         match current.live.remove(&saved.prefix) {
             Some(namespace) if namespace.revision >= saved.namespace.revision => {
@@ -129,6 +135,11 @@ mod tests {
         let deleted = [(old, NamespaceDeletion { unix_ms: 20, successor: None })].into();
         update(&mut seen, Namespaces { live: [(new, shop)].into(), deleted }, 90);
 
+        let mut resharded = seen[..1].to_vec();
+        let rotated = Namespace { revision: 9, ..seen[1].namespace.clone() };
+        let deleted = [(old, NamespaceDeletion { unix_ms: 20, successor: Some(new) })].into();
+        update(&mut resharded, Namespaces { live: [(new, rotated.clone())].into(), deleted }, 90);
+        assert_eq!(resharded[0].namespace, rotated);
         let archive = tempfile::tempdir().expect("a directory");
         store(archive.path(), &seen).expect("it is writable");
         let prefixes = |time| {

@@ -110,5 +110,9 @@ fn copy_keys(
             Downloaded::Absent | Downloaded::Changed => {}
         }
     }
-    writer.check_stalled()
+    // The next keys would fail for the same reason, or fill the servers further.
+    match writer.counts.worst_failure {
+        Some(kind) => Err(BackupError { kind, message: "a key was not copied".to_owned() }),
+        None => Ok(()),
+    }
 }

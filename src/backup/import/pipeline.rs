@@ -80,6 +80,13 @@ pub fn run(context: &BackupContext, import: &ImportOptions) -> Result<ImportCoun
     let mut writer = ImportWriter::new(context, import.outstanding, ttl_start, progress);
     let target_key = |key: &[u8]| {
         let key = prefixed(context.keyspace, prefix, key);
+        if ![context.keyspace, Keyspace::Shared].contains(&Keyspace::of(&key))
+            && context.keyspace != Keyspace::Shared
+        {
+            return Err(BackupError::local(
+                "the file has the stored keys of another namespace; export with --namespace",
+            ));
+        }
         context.require_databases(Database::split(&key).0.index() + 1).map(|()| key)
     };
     let written = items.into_iter().try_for_each(|item| {

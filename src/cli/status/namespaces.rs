@@ -51,7 +51,7 @@ pub fn table<'a>(
                 key_set.map_or("all".to_owned(), |set| set.0.to_string()),
                 bytes(size.bytes),
                 options.bytes_max.map_or("-".to_owned(), bytes),
-                if caches.is_empty() { "-".to_owned() } else { caches.join(",") },
+                if caches.is_empty() { "-".to_owned() } else { format!("db {}", caches.join(",")) },
                 activity.connections.to_string(),
                 activity.commands_per_second.to_string(),
                 activity.errors_per_minute.to_string(),
@@ -67,9 +67,9 @@ pub fn table<'a>(
                  set {name} --size SIZE`.\n"
             );
         }
-        if key_set.is_some() && capacity.is_some_and(|capacity| size.bytes > capacity / 2) {
+        if key_set.is_some() && capacity.is_some_and(|capacity| size.bytes > capacity / 3) {
             text += &format!(
-                "LARGE: {name} takes over half of a server. Spread it over all servers with \
+                "LARGE: {name} takes over a third of a server. Spread it over all servers with \
                  `tandem namespace reshard {name} --sharded on`.\n"
             );
         }

@@ -48,6 +48,7 @@ pub struct SidecarTable {
 pub struct ReportedSidecar {
     pub report: SidecarReport,
     pub profile: SidecarProfile,
+    pub namespace_profiles: Vec<(NamespacePrefix, SidecarProfile)>,
     unreachable: Vec<WorkerAddress>,
     namespaces: Vec<(NamespacePrefix, NamespaceActivity)>,
     /// `None` until the sidecar has sent it, which 0.2.0 never does.
@@ -204,14 +205,16 @@ impl SidecarTable {
                 }
                 return ClusterAnswer::Noted;
             }
-            SidecarRequest::Namespaces { id, mut activity } => {
+            SidecarRequest::Namespaces { id, mut activity, mut profiles } => {
+                let profiling = self.profiling_of(now, &holder, id);
+                profiles.retain(|(prefix, _)| is_logged_in(*prefix));
                 let Some(sidecar) = self.sidecars.get_mut(&(holder, id)) else { return BUSY };
                 let Some(registration) = sidecar.registration else { return BUSY };
                 activity.retain(|(prefix, _)| is_logged_in(*prefix));
                 let sizes =
                     activity.iter().map(|(prefix, _)| (*prefix, Default::default())).collect();
-                sidecar.namespaces = activity;
-                SidecarAnswer::Namespaces { registration, sizes }
+                (sidecar.namespaces, sidecar.namespace_profiles) = (activity, profiles);
+                SidecarAnswer::Namespaces { registration, profiling, sizes }
             }
             SidecarRequest::ConsoleToken => return BUSY,
         };
@@ -249,11 +252,13 @@ impl SidecarTable {
             self.last_registration
         });
         let channel_database = known.as_ref().and_then(|sidecar| sidecar.channel_database);
-        let (subscribers, unreachable, namespaces) =
-            known.map(|it| (it.subscribers, it.unreachable, it.namespaces)).unwrap_or_default();
+        let (subscribers, unreachable, namespaces, namespace_profiles) = known
+            .map(|it| (it.subscribers, it.unreachable, it.namespaces, it.namespace_profiles))
+            .unwrap_or_default();
         let sidecar = ReportedSidecar {
             report,
             profile,
+            namespace_profiles,
             unreachable,
             namespaces,
             channel_database,
@@ -287,6 +292,7 @@ impl SidecarTable {
             if silence >= SILENCE_MAX {
                 sidecar.registration = None;
                 sidecar.profile = SidecarProfile::default();
+                sidecar.namespace_profiles.clear();
                 self.subscribers.remove_all(&mut sidecar.subscribers);
             }
             silence < FORGET_AFTER

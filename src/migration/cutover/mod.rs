@@ -159,7 +159,8 @@ impl<'a> Cutover<'a> {
             Some(found) if !found.phase.has_ended() => found,
             _ => {
                 return Err(unchanged(failure(
-                    "no import follows it; start `tandem import --follow` first",
+                    "no import follows it yet; start `tandem import --follow` first, with \
+                     the same --namespace",
                 )));
             }
         };

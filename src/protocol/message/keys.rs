@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Command;
+use crate::keyspace::has_prefix;
 use crate::mutants::{Mutant, planted};
 use crate::types::{Epoch, Key, KeySet};
 
@@ -43,6 +44,26 @@ impl KeyRules {
             return None;
         }
         let key = command.key()?;
-        self.0.iter().filter(|it| key.starts_with(&it.0)).max_by_key(|it| it.0.len())?.1
+        self.0.iter().filter(|it| has_prefix(key, &it.0)).max_by_key(|it| it.0.len())?.1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: no rule of the shared keyspace weakens the writes of a namespace (rule 83).
+    //! Method: the rule for all keys, and the same put in both keyspaces.
+
+    use super::*;
+    use crate::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+
+    #[test]
+    fn the_empty_prefix_covers_no_namespace() {
+        let rules = KeyRules(vec![(Key::new(), Some(OnPending::Wait))]);
+        let applies = |keyspace: Keyspace| {
+            let put = Command::Put { key: keyspace.qualify(&"key".into()), value: "value".into() };
+            rules.primary_only_rule(&put).is_some()
+        };
+        let namespace = Keyspace::Namespace(NamespacePrefix::new(NamespaceId([1; 6]), None));
+        assert_eq!([Keyspace::Shared, namespace].map(applies), [true, false]);
     }
 }

@@ -74,6 +74,9 @@ pub enum SidecarRequest {
         id: SidecarId,
         #[serde(deserialize_with = "bounded::list::<_, _, { Namespaces::COUNT_MAX }>")]
         activity: Vec<(NamespacePrefix, NamespaceActivity)>,
+        /// Those of the busiest namespaces. Only administrators see them.
+        #[serde(deserialize_with = "bounded::list::<_, _, PROFILE_ITEMS_MAX>")]
+        profiles: Vec<(NamespacePrefix, SidecarProfile)>,
     },
 }
 
@@ -99,6 +102,7 @@ pub enum SidecarAnswer {
     Namespaces {
         /// As in `Reported`.
         registration: u64,
+        profiling: Profiling,
         /// Of each reported namespace.
         sizes: Vec<(NamespacePrefix, NamespaceSize)>,
     },

@@ -65,6 +65,11 @@ impl ConnectionLogins {
         ConnectionLogins { is_admin, ..ConnectionLogins::default() }
     }
 
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        self.is_admin
+    }
+
     /// Answers `NamespaceRequest::LogIn`. A password from a later `version` is kept, because this
     /// process is about to receive that version.
     pub fn log_in(
@@ -73,6 +78,8 @@ impl ConnectionLogins {
         hash: PasswordHash,
         version: u64,
     ) -> NamespaceAnswer {
+        // The connection is a sidecar's, whose applications must not get its privileges.
+        self.is_admin = false;
         let prefix = directory.by_password.get(&hash);
         let found = prefix.map(|prefix| (*prefix, directory.namespaces.live[prefix].clone()));
         if found.is_some() || version > directory.version && self.passwords.len() < UNVERIFIED_MAX {

@@ -45,6 +45,8 @@ pub fn is_reserved(key: &[u8]) -> bool {
         && key.starts_with(RESERVED_PREFIX)
         && !is_functions_key(key)
         && match NamespacePrefix::split(key) {
+            // Tools name the keys of other databases and keyspaces with the same prefix.
+            Some((_, [0, name @ ..])) => name.starts_with(RESERVED_PREFIX),
             Some((_, rest)) => {
                 rest.first().and_then(|number| DatabaseNumber::new(*number)).is_none()
             }

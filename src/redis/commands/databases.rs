@@ -11,6 +11,7 @@ use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::database::{Database, DatabaseNumber, is_functions_key};
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Step, StepResult};
+use tandem_protocol::system::RESERVED_PREFIX;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::CommandFlag::{RemovesElements, SelectsDatabase};
@@ -131,8 +132,10 @@ fn out_of_range() -> RespReply {
 /// # Errors
 /// The stored key for this name belongs to another database.
 pub fn check_name(database: Database, name: &[u8]) -> Result<(), RespReply> {
-    if database == Database::DEFAULT
-        && (Database::is_numbered(name)
+    if database.index() == 0
+        && name.starts_with(RESERVED_PREFIX)
+        && (database != Database::DEFAULT
+            || Database::is_numbered(name)
             || is_functions_key(name)
             || Keyspace::of(name) != Keyspace::Shared)
     {

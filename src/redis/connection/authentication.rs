@@ -17,19 +17,34 @@ use super::{RespConnection, executor_on};
 use crate::commands::syntax_error;
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
+use crate::state::namespaces::too_many_clients;
 use crate::state::shared::SharedSidecar;
 use crate::state::users::{DEFAULT_USER, SharedUser};
 
 impl RespConnection {
-    /// Libraries pipeline their commands behind `AUTH`. If a namespace was meant and the login has
-    /// failed, those must not run in the shared keyspace.
     pub(super) async fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         let result = self.log_in(args).await;
-        let is_default = Arc::ptr_eq(&self.server.user, &self.server.shared.default_user);
-        if result.is_err() && is_default && args.last().is_some_and(|it| is_for_namespace(it)) {
-            self.socket.needs_auth = true;
+        if let Err(error) = &result {
+            Box::pin(self.on_login_failed(args, error)).await;
         }
         result
+    }
+
+    /// Libraries pipeline their commands behind `AUTH` or `HELLO`. If a namespace may have been
+    /// meant, those must not run in the shared keyspace. `credentials` are as for `AUTH`.
+    pub(super) async fn on_login_failed(&mut self, credentials: &[Bytes], error: &RespReply) {
+        // As in Redis. The connection would otherwise keep its place.
+        self.socket.is_closing |= *error == too_many_clients();
+        if self.socket.needs_auth
+            || !Arc::ptr_eq(&self.server.user, &self.server.shared.default_user)
+        {
+            return;
+        }
+        self.socket.needs_auth = match credentials {
+            [.., password] if is_for_namespace(password) => true,
+            [name, _] if name != DEFAULT_USER => self.server.may_have_namespaces().await,
+            _ => false,
+        };
     }
 
     async fn log_in(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {

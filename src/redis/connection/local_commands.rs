@@ -36,7 +36,14 @@ impl RespConnection {
                 self.multi.take().ok_or_else(|| RespReply::error("ERR DISCARD without MULTI"))?;
                 self.watched = WatchedKeys::default();
             }
-            LocalCommand::Hello => return self.hello(&args[1..]).await,
+            LocalCommand::Hello => {
+                let result = self.hello(&args[1..]).await;
+                let login = args.windows(3).find(|words| is_keyword(&words[0], "auth"));
+                if let (Err(error), Some(login)) = (&result, login) {
+                    Box::pin(self.on_login_failed(&login[1..], error)).await;
+                }
+                return result;
+            }
             LocalCommand::Info => return Ok(info::run(&self.server, &args[1..]).await),
             LocalCommand::Monitor => self.server.user.monitors.add(&self.socket.record.pushes),
             LocalCommand::Multi => self.multi = Some(MultiState::default()),

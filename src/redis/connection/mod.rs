@@ -38,7 +38,6 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::execution::runner::{CommandRunner, InfoSource};
 use crate::pubsub::PushMessage;
-use crate::resp::failure::Failure;
 use crate::resp::parser::ProtocolError;
 use crate::resp::reply::RespReply;
 use crate::state::clients::ClientRecord;
@@ -229,11 +228,13 @@ impl RespConnection {
         socket.is_closing |= socket.record.is_killed();
         match messages {
             Ok(()) => subscriptions.buffer_messages(socket, MESSAGE_BUFFER_BYTES),
-            // The client learns the cause when it logs in again.
-            Err(RespReply::Error(Failure::Denied(_)))
-                if server.user.keyspace() != Keyspace::Shared =>
-            {
-                socket.abort();
+            // Some libraries crash on a reply that answers no command.
+            Err(error) if server.user.keyspace() != Keyspace::Shared => {
+                tracing::info!(namespace = server.user.name, ?error, "closing a subscriber");
+                socket.is_closing = true;
+                if !is_sent {
+                    socket.abort();
+                }
             }
             Err(error) if is_sent => socket.close_with(error),
             Err(_) => socket.abort(),

@@ -248,8 +248,8 @@ impl ClientSocket {
             {
                 let name = &self.server.user.name;
                 *cause = format!(
-                    "command not allowed when used memory > 'maxmemory' ({bytes_max} bytes); delete \
-                     keys, or raise the size of the namespace: tandem namespace set {name} --size"
+                    "command not allowed when used memory > 'maxmemory' ({bytes_max} bytes); \
+                     delete keys, or raise the size of the namespace {name}"
                 );
             }
             RespReply::Error(Failure::NoEffect(cause) | Failure::Unknown(cause)) => {

@@ -152,6 +152,16 @@ impl FollowCheckpoint {
         swap(session, Some(self), &self.next(phase)).await.map_err(|error| message_of(&error))
     }
 
+    /// Stores a checkpoint that `has_ended` in the copy of its keyspace.
+    ///
+    /// # Errors
+    /// The cluster did not respond.
+    pub async fn copy_to(mut self, session: &Session, keyspace: Keyspace) -> Result<(), String> {
+        self.scope.keyspace = keyspace;
+        self.scope.database = self.scope.database.and_then(|it| keyspace.numbered(it.index()));
+        swap(session, None, &self).await.map(drop).map_err(|error| message_of(&error))
+    }
+
     /// The number of keys that the source has and Tandem cannot store.
     #[must_use]
     pub fn omitted_keys(&self) -> u64 {

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -184,11 +184,12 @@ impl SentinelPort {
     async fn follow_hosts(&self) {
         let mut known = BTreeSet::new();
         loop {
-            if let Some(hosts) = self.sidecar.threads.run(0, serving_hosts).await.flatten() {
+            if let Some((hosts, count)) = self.sidecar.threads.run(0, serving_hosts).await.flatten()
+            {
                 if let Some(lost) = known.difference(&hosts).next() {
                     self.lost_host.send_replace(lost.to_string());
                 }
-                self.facts.borrow_mut().hosts = hosts.len();
+                self.facts.borrow_mut().hosts = count;
                 known = hosts;
             }
             sleep(CHECK_INTERVAL).await;
@@ -196,10 +197,13 @@ impl SentinelPort {
     }
 }
 
-async fn serving_hosts(server: Rc<RespServer>) -> Option<BTreeSet<IpAddr>> {
+/// Also counts all hosts, because a Sentinel keeps counting its failed peers.
+async fn serving_hosts(server: Rc<RespServer>) -> Option<(BTreeSet<IpAddr>, usize)> {
     match server.cluster.client.request(ClusterRequest::View, VIEW_TIMEOUT).await {
         Ok(ClusterAnswer::View(view)) if !view.sets.is_empty() => {
-            Some(view.serving_workers().iter().map(|worker| worker.address.ip()).collect())
+            let all = view.servers.iter().flat_map(|server| &server.workers).map(SocketAddr::ip);
+            let serving = view.serving_workers().into_iter().map(|worker| worker.address.ip());
+            Some((serving.collect(), BTreeSet::from_iter(all).len()))
         }
         _ => None,
     }

@@ -1,24 +1,27 @@
 //! Reports the activity of all namespaces in one request, and exchanges their subscriber counts
 //! (rule 73). An idle namespace causes no request.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use tandem_client::Client;
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::{Keyspace, NamespacePrefix};
 use tandem_protocol::message::{
-    ClusterAnswer, NamespaceActivity, SIDECAR_REPORT_INTERVAL, SUBSCRIBER_POLL_TIME, SidecarAnswer,
-    SidecarId, SidecarRequest, SubscriberCount, SubscribersCursor,
+    ClusterAnswer, NamespaceActivity, PROFILE_ITEMS_MAX, Profiling, SIDECAR_REPORT_INTERVAL,
+    SUBSCRIBER_POLL_TIME, SidecarAnswer, SidecarId, SidecarProfile, SidecarRequest,
+    SubscriberCount, SubscribersCursor,
 };
 use tokio::time::sleep;
 
 use super::RespServer;
 use super::namespaces::NamespaceTable;
+use super::profile::Profiler;
 use super::reports::{
     EXCHANGE_PAUSE, REQUEST_TIMEOUT, RETRY_INTERVAL, ask, forget_counts, send_counts,
 };
@@ -32,12 +35,12 @@ const RESTART_PAUSE: Duration = Duration::from_millis(100);
 type ActivityCounts = BTreeMap<NamespacePrefix, [u64; 4]>;
 
 pub(super) async fn run(
-    shared: &SharedSidecar,
+    default: &RespServer,
     table: &NamespaceTable,
     client: &Client,
     id: SidecarId,
 ) {
-    join(report(shared, table, client, id), follow_subscribers(table, client, id)).await;
+    join(report(default, table, client, id), follow_subscribers(table, client, id)).await;
 }
 
 async fn count(shared: &SharedSidecar) -> ActivityCounts {
@@ -56,11 +59,11 @@ async fn count(shared: &SharedSidecar) -> ActivityCounts {
     sums
 }
 
-async fn report(shared: &SharedSidecar, table: &NamespaceTable, client: &Client, id: SidecarId) {
+async fn report(default: &RespServer, table: &NamespaceTable, client: &Client, id: SidecarId) {
     let (mut previous, mut counted_at) = (ActivityCounts::new(), clock::now());
-    let mut known_registration = None;
+    let (mut known_registration, mut profilers) = (None, NamespaceProfilers::default());
     loop {
-        let (counts, now) = (count(shared).await, clock::now());
+        let (counts, now) = (count(&default.shared).await, clock::now());
         let elapsed = now.since(std::mem::replace(&mut counted_at, now));
         let elapsed_ms = elapsed.max(SIDECAR_REPORT_INTERVAL).as_millis();
         let activity = counts.iter().filter_map(|(prefix, counts)| {
@@ -74,11 +77,15 @@ async fn report(shared: &SharedSidecar, table: &NamespaceTable, client: &Client,
             };
             (activity != NamespaceActivity::default()).then_some((*prefix, activity))
         });
-        let request = SidecarRequest::Namespaces { id, activity: activity.collect() };
+        let activity = Vec::from_iter(activity);
+        let profiles = Box::pin(profilers.profile(default, table, &activity)).await;
+        let request = SidecarRequest::Namespaces { id, activity, profiles };
+        profilers.wanted = Profiling::Off;
         previous = counts;
         if let Some(ClusterAnswer::Sidecar(answer)) = ask(client, request, REQUEST_TIMEOUT).await
-            && let SidecarAnswer::Namespaces { registration, sizes } = *answer
+            && let SidecarAnswer::Namespaces { registration, profiling, sizes } = *answer
         {
+            profilers.wanted = profiling;
             let users = table.users();
             for (user, size) in sizes.iter().filter_map(|(it, size)| Some((users.get(it)?, *size)))
             {
@@ -89,6 +96,38 @@ async fn report(shared: &SharedSidecar, table: &NamespaceTable, client: &Client,
             }
         }
         sleep(SIDECAR_REPORT_INTERVAL.into()).await;
+    }
+}
+
+/// Profiles the busiest namespaces while the console is open.
+#[derive(Default)]
+struct NamespaceProfilers {
+    wanted: Profiling,
+    running: BTreeMap<NamespacePrefix, Profiler>,
+}
+
+impl NamespaceProfilers {
+    async fn profile(
+        &mut self,
+        default: &RespServer,
+        table: &NamespaceTable,
+        activity: &[(NamespacePrefix, NamespaceActivity)],
+    ) -> Vec<(NamespacePrefix, SidecarProfile)> {
+        let mut busiest = Vec::from_iter(activity.iter().filter(|_| self.wanted != Profiling::Off));
+        busiest
+            .sort_by_key(|(_, it)| Reverse((it.slow_commands_per_minute, it.commands_per_second)));
+        let mut previous = std::mem::take(&mut self.running);
+        for (prefix, _) in busiest.into_iter().take(PROFILE_ITEMS_MAX) {
+            let start = || Some(Profiler::new(default.for_user(table.users().get(prefix)?).ok()?));
+            if let Some(mut profiler) = previous.remove(prefix).or_else(start) {
+                profiler.set(self.wanted);
+                self.running.insert(*prefix, profiler);
+            }
+        }
+        previous.values_mut().for_each(|profiler| profiler.set(Profiling::Off));
+        let (prefixes, profilers): (Vec<_>, Vec<_>) = self.running.iter_mut().unzip();
+        let profiles = join_all(profilers.into_iter().map(Profiler::profile)).await;
+        prefixes.into_iter().copied().zip(profiles).collect()
     }
 }
 

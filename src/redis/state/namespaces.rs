@@ -94,6 +94,10 @@ impl SharedSidecar {
     }
 }
 
+pub fn too_many_clients() -> RespReply {
+    RespReply::error("ERR max number of clients reached")
+}
+
 fn set_options(user: &SharedUser, mut options: NamespaceOptions, version: u64) {
     user.assign(std::mem::take(&mut options.parameters), version);
     *user.execution.user.namespace.write() = Some(options);
@@ -202,10 +206,24 @@ impl RespServer {
         let held = Arc::strong_count(&user.connections) - 1;
         let free = self.shared.connection_permits.available_permits();
         if held > free.saturating_mul(SHARE_FACTOR) && !Arc::ptr_eq(&user, &self.user) {
-            return Err(RespReply::error("ERR max number of clients reached"));
+            return Err(too_many_clients());
         }
         let login = NamespaceLogin { hash, _counted: user.connections.clone() };
         Ok(Some((user, login)))
+    }
+
+    /// False only if a server has answered that the cluster has no namespace.
+    pub(crate) async fn may_have_namespaces(&self) -> bool {
+        let Some(table) = self.shared.namespaces.get() else { return false };
+        let Ok(_permit) = table.login_permits.try_acquire() else { return true };
+        let request = NamespaceRequest::List { known_version: 0 };
+        let timeout = self.shared.options.timeout;
+        match self.default_server().cluster.client.ask_about_namespaces(request, timeout).await {
+            Ok(NamespaceAnswer::List { namespaces, hidden, .. }) => {
+                hidden > 0 || !namespaces.live.is_empty()
+            }
+            answer => answer.is_err(),
+        }
     }
 
     /// Adds a password to the table, if a server knows it.
@@ -249,7 +267,7 @@ fn start_tasks(default: &Rc<RespServer>, user: Arc<SharedUser>, is_first: bool) 
         };
         spawn_local(namespace_reports::send_subscribers(client.clone(), user, id));
         if is_first {
-            let reports = namespace_reports::run(shared, table, &client, id);
+            let reports = namespace_reports::run(&default, table, &client, id);
             Box::pin(join(refresh(shared, table, &client), reports)).await;
         }
     });

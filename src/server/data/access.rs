@@ -258,7 +258,7 @@ impl Authorizer {
             {
                 return Err(Refusal::Unsupported);
             }
-            if is_client {
+            if !self.is_server {
                 self.logins.borrow_mut().on_rows_requested(&self.current.namespaces)?;
             }
         }
@@ -287,7 +287,7 @@ impl Authorizer {
             return Ok(());
         };
         self.logins.borrow().check(&self.current.namespaces, prefix)?;
-        if self.name.is_none() {
+        if self.logins.borrow().is_admin() {
             // A reshard reads the namespace, and would miss a later write.
             let is_refused =
                 self.current.namespaces.is_offline(prefix) && key_use() != KeyUse::Read;

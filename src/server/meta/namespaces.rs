@@ -76,8 +76,9 @@ impl NamespaceTracker {
     }
 
     /// A worker's part of what each sharded namespace must evict, in proportion to its caches.
-    pub fn excess_at(&self, link: LinkId) -> Vec<(NamespacePrefix, u64)> {
-        let state = lock(&self.0);
+    /// It counts as evicted until the worker's next report, so that no other worker evicts it too.
+    pub fn take_excess(&self, link: LinkId) -> Vec<(NamespacePrefix, u64)> {
+        let mut state = lock(&self.0);
         let part = |(prefix, own): (NamespacePrefix, NamespaceSize)| {
             let namespace = state.directory.namespaces().live.get(&prefix)?;
             let whole = state.size(prefix);
@@ -92,7 +93,9 @@ impl NamespaceTracker {
                 sums.entry(*prefix).and_modify(|sum| *sum = sum.plus(*size)).or_insert(*size);
             }
         }
-        sums.into_iter().filter_map(part).collect()
+        let parts = Vec::from_iter(sums.into_iter().filter_map(part));
+        parts.iter().for_each(|(prefix, bytes)| state.assume_evicted(link, *prefix, *bytes));
+        parts
     }
 
     pub fn on_disconnect(&self, link: LinkId) {
@@ -131,6 +134,17 @@ impl NamespaceTracker {
 impl TrackerState {
     fn size(&self, prefix: NamespacePrefix) -> NamespaceSize {
         self.sizes.get(&prefix).copied().unwrap_or_default()
+    }
+
+    fn assume_evicted(&mut self, link: LinkId, prefix: NamespacePrefix, bytes: u64) {
+        let cached = |bytes| NamespaceSize { bytes, cache_bytes: bytes, ..Default::default() };
+        let led = self.key_sets.values_mut().filter(|(reporter, _)| *reporter == link);
+        let mut left = bytes;
+        for (_, size) in led.flat_map(|(_, it)| &mut it.sizes).filter(|(of, _)| *of == prefix) {
+            let part = left.min(size.cache_bytes);
+            (*size, left) = (size.minus(cached(part)), left - part);
+        }
+        self.correct(&[(prefix, cached(bytes - left))], &[]);
     }
 
     /// Replaces a part of the sums.
@@ -232,9 +246,13 @@ mod tests {
         report(1, (1, 1), 30, 30);
         assert_eq!([report(3, (2, 2), 60, 60), report(2, (2, 1), 90, 0)], [None; 2]);
         assert_eq!(tracker.size(prefix).bytes, 90);
-        assert_eq!(tracker.excess_at(LinkId(3)), [], "uneven workers evict nothing below the size");
+        assert_eq!(
+            tracker.take_excess(LinkId(3)),
+            [],
+            "uneven workers evict nothing below the size"
+        );
         report(3, (2, 2), 90, 90);
-        let parts = [1, 3].map(|link| tracker.excess_at(LinkId(link)));
-        assert_eq!(parts, [[(prefix, 5)], [(prefix, 15)]]);
+        let parts = [1, 3].map(|link| tracker.take_excess(LinkId(link)));
+        assert_eq!(parts, [[(prefix, 5)], [(prefix, 12)]]);
     }
 }

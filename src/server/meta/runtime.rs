@@ -157,7 +157,7 @@ impl MetaRuntime {
         if self.namespaces.on_report(clock::now(), link, sizes) {
             self.servers.keys().for_each(|link| self.send_quotas(*link));
         }
-        let excess = self.namespaces.excess_at(link);
+        let excess = self.namespaces.take_excess(link);
         if !excess.is_empty() {
             self.send(link, &ToServer::NamespaceExcess(excess), false);
         }

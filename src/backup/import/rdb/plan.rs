@@ -4,7 +4,6 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::system::RESERVED_PREFIX;
@@ -177,7 +176,7 @@ impl<R: Read> RdbItemReader<R> {
             return Err(format!("is in a database above {last} (see --databases of a namespace)"));
         };
         let name = Bytes::from([&self.options.prefix[..], &source.name].concat());
-        if database == Database::DEFAULT && name.starts_with(RESERVED_PREFIX) {
+        if database.index() == 0 && name.starts_with(RESERVED_PREFIX) {
             return Err("has a reserved prefix".to_owned());
         }
         let key = database.key(&name);

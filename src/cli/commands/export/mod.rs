@@ -78,12 +78,10 @@ impl CliCommand for Args {
             return Ok(task);
         }
         if globals.role == ProcessRole::Server {
-            if globals.namespace.is_some() {
-                return Err("an offline export does not take --namespace".to_owned());
-            }
             return Ok(ValidatedTask::process(OfflineExportTask {
                 server: self.id.or(globals.id).map(ServerId),
                 state: self.state.or_else(|| globals.overrides.state.clone()),
+                namespace: globals.namespace.clone(),
                 prefix,
                 strings_only: self.strings_only,
             }));

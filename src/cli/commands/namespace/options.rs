@@ -21,7 +21,8 @@ pub struct OptionArgs {
     /// creation, otherwise unchanged]
     #[arg(long, value_name = "LIST", value_parser = databases)]
     cache_databases: Option<BTreeSet<u8>>,
-    /// Allow FLUSHDB and FLUSHALL [default: on at creation, otherwise unchanged]
+    /// Allow FLUSHALL, and FLUSHDB outside the cache databases [default: on at creation, otherwise
+    /// unchanged]
     #[arg(long, value_name = "SWITCH", value_parser = switch())]
     flush: Option<bool>,
 }

@@ -8,8 +8,8 @@ use tandem_client::block_on;
 use tandem_protocol::identity::IdentityRole;
 use tandem_protocol::message::{NamespacePassword, Revocations, SidecarStatus};
 use tandem_protocol::settings::{Namespace, PasswordHash};
-use tandem_server::Exit;
 use tandem_server::logins::hash_password;
+use tandem_server::{Exit, print_stderr};
 
 use crate::command::{ClientTask, TaskProfile};
 use crate::commands::setup::node_sidecars;
@@ -109,6 +109,14 @@ impl NewPassword {
         let sidecars = block_on(status::fetch(context, STATUS_TIMEOUT)).map(|it| it.sidecars);
         let mut running = sidecars.unwrap_or_default();
         running.retain(|sidecar| !sidecar.is_silent);
+        if let Some(old) = running.iter().find(|it| it.report.version.starts_with("0.2.")) {
+            print_stderr(format_args!(
+                "tandem: warning: the sidecar on {} runs version {}, and may put this application \
+                 into the shared keyspace; upgrade it first",
+                old.report.host.escape_debug(),
+                old.report.version.escape_debug()
+            ));
+        }
         // The sidecars of a new cluster may not have reported yet.
         let configured = || context.config.cluster().and_then(node_sidecars::first_address);
         match node_address(&running).or_else(configured) {
@@ -139,6 +147,6 @@ fn node_address(sidecars: &[SidecarStatus]) -> Option<String> {
 fn local_address(sidecars: &[SidecarStatus]) -> String {
     let addresses = sidecars.iter().filter_map(|it| it.report.address.parse::<SocketAddr>().ok());
     let mut local = Vec::from_iter(addresses.filter(|address| address.ip().is_loopback()));
-    local.dedup();
-    if let [only] = local[..] { only.to_string() } else { DEFAULT_ADDRESS.to_owned() }
+    local.sort_unstable_by_key(|address| (address.to_string() != DEFAULT_ADDRESS, *address));
+    local.first().map_or(DEFAULT_ADDRESS.to_owned(), SocketAddr::to_string)
 }

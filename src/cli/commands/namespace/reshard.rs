@@ -12,6 +12,8 @@ use tandem_backup::import::{self, CopySource};
 use tandem_client::block_on;
 use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
 use tandem_protocol::settings::{Namespace, NamespaceChange, NamespaceOptions};
+use tandem_protocol::space::SpaceThresholds;
+use tandem_redis::follow::FollowCheckpoint;
 use tandem_server::Exit;
 
 use super::options;
@@ -40,6 +42,10 @@ pub struct Args {
     /// Close the connections of its application. Without this option, there must be none.
     #[arg(long)]
     disconnect: bool,
+
+    /// Start even if the uncompressed copy would take a server above 85% of its space.
+    #[arg(long)]
+    ignore_space: bool,
 }
 
 impl ClientTask for Args {
@@ -57,6 +63,9 @@ impl ClientTask for Args {
             if !self.disconnect && !namespace.options.is_offline {
                 self.require_idle(context)?;
             }
+            self.finished_import(context, old)?;
+            // A server that is down would keep the namespace offline until the timeout.
+            namespaces::require_enforced(context)?;
             keys = self.move_keys(context, old, namespace.options.databases).map_err(|error| {
                 let state = match self.give_up(context, old) {
                     Ok(()) => "is online, and has all of its keys",
@@ -88,6 +97,56 @@ impl Args {
         Ok(())
     }
 
+    /// A full server would evict the caches of all namespaces, and then refuse their writes.
+    fn require_space(
+        &self,
+        context: &CommandContext,
+        copy: NamespacePrefix,
+    ) -> Result<(), CommandError> {
+        let overview = block_on(status::fetch(context, context.timeout))?;
+        let view = block_on(context.client.view(context.timeout))
+            .map_err(|error| CommandError::unavailable(error.to_string()))?;
+        let own = overview.namespaces.iter().find(|namespace| namespace.name == self.name);
+        let sets = Vec::from_iter(view.spread().key_sets_of(copy.as_bytes()));
+        let bytes_per_set = own.map_or(0, |it| it.size.bytes) / sets.len().max(1) as u64;
+        for (server, space) in &overview.spaces {
+            let configurations =
+                sets.iter().filter_map(|set| view.set(*set)?.configuration.as_ref());
+            let held = configurations.filter(|it| it.members().any(|it| it.server == *server));
+            let needed = bytes_per_set * held.count() as u64;
+            let limit = space.capacity / 100 * u64::from(SpaceThresholds::default().soft);
+            // A copy of under a thousandth of the space changes nothing for other namespaces.
+            if needed > limit.saturating_sub(space.used).max(space.capacity / 1_000) {
+                return Err(CommandError::refused(format!(
+                    "the copy needs {} MiB on server {}, which would then be nearly full; free \
+                     space, add servers, or add --ignore-space",
+                    needed.div_ceil(1 << 20),
+                    server.0
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if an import is unfinished, because its journal names the stored keys.
+    fn finished_import(
+        &self,
+        context: &CommandContext,
+        prefix: NamespacePrefix,
+    ) -> Result<Option<FollowCheckpoint>, CommandError> {
+        let found =
+            block_on(FollowCheckpoint::read(&context.session(), Keyspace::Namespace(prefix)))
+                .map_err(CommandError::unavailable)?;
+        if found.as_ref().is_some_and(|it| !it.phase.has_ended()) {
+            return Err(CommandError::refused(format!(
+                "{} has an unfinished `import --follow`; run `tandem cutover` first, or import \
+                 into a new namespace",
+                self.name
+            )));
+        }
+        Ok(found)
+    }
+
     fn set_offline(&self, context: &CommandContext, is_offline: bool) -> Result<(), CommandError> {
         namespaces::update(context, &self.name, |namespace| {
             namespace.options.is_offline = is_offline;
@@ -117,6 +176,9 @@ impl Args {
             declared_password: None,
         };
         let new = namespaces::create(context, NamespaceId(random()?), self.sharded, copy)?;
+        if !self.ignore_space {
+            self.require_space(context, new)?;
+        }
         self.set_offline(context, true)?;
         namespaces::require_enforced(context)?;
         let target =
@@ -128,6 +190,11 @@ impl Args {
         if let failed @ 1.. = counts.not_done + counts.unknown {
             let message = format!("cannot copy {}", counted(failed, "key"));
             return Err(CommandError::unavailable(message));
+        }
+        // The record of a cutover protects the keys from a later `import --replace`.
+        if let Some(record) = self.finished_import(context, old)? {
+            block_on(record.copy_to(&context.session(), target.keyspace))
+                .map_err(CommandError::unavailable)?;
         }
         namespaces::apply(context, NamespaceChange::Replace { old, new })?;
         Ok(counts.done)

@@ -216,7 +216,12 @@ pub(super) fn check_may_run(
     command: &KeyspaceCommand,
 ) -> Result<(), RespReply> {
     let options = &runner.cluster.options;
-    let may_flush = runner.cluster.user().namespace.read().as_ref().map(|it| it.may_flush);
+    // Frameworks clear a cache with `FLUSHDB`.
+    let may_flush = runner.cluster.user().namespace.read().as_ref().map(|namespace| {
+        namespace.may_flush
+            || *command == KeyspaceCommand::DeleteDatabase
+                && namespace.cache_databases.contains(&database.index())
+    });
     let remedy = match command {
         KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase
             if may_flush == Some(false) =>

@@ -22,7 +22,7 @@ const COLUMNS = [
 ];
 
 const NAMESPACE_COLUMNS = [
-  { title: "State", cell: (it) => (it.full ? state("warning", "full") : state("ok", "ok")) },
+  { title: "State", cell: (it) => (it.offline || it.full ? state("warning", it.offline ? "offline" : "full") : state("ok", "ok")) },
   { title: "Key set", cell: (it) => (it.sharded ? "all" : number(it.key_set)), kind: "number" },
   { title: "Used", cell: (it) => bytes(it.bytes), kind: "number" },
   { title: "Size", cell: (it) => (it.bytes_max === null ? "no limit" : bytes(it.bytes_max)), kind: "number" },
@@ -58,7 +58,8 @@ function slowCommand(it) {
 
 function showKeys(id, keys, format) {
   const row = (it) => h("li", {},
-    h("span", {}, it.database > 0 && h("span", { class: "faint" }, `db ${it.database} `), h("code", {}, it.key)),
+    h("span", {}, Boolean(it.namespace) && h("span", { class: "faint" }, `${it.namespace} `),
+      it.database > 0 && h("span", { class: "faint" }, `db ${it.database} `), h("code", {}, it.key)),
     h("span", { class: "faint" }, format(it.amount)));
   render(byId(id), orNote(keys.map(row), "None so far. The sidecars collect them while this page is open."));
 }

@@ -151,11 +151,11 @@ impl SidecarRegistry {
 
     /// The content of `/console/keys.json`. `None` if the token is not valid.
     pub fn profile_json(&self, token: &str) -> Option<Value> {
-        self.with(|RegistryState { table, viewers, .. }, now| {
+        self.with(|RegistryState { table, viewers, namespaces, .. }, now| {
             let viewer = viewers.holder_of(now, token)?;
             let grant = table.grant_of(viewer)?;
             table.profile_until(now + PROFILE_TIME);
-            Some(profiles::json(&viewer.holder, grant.as_ref(), table))
+            Some(profiles::json(viewer, grant.as_ref(), table, namespaces.namespaces()))
         })
     }
 }

@@ -10,7 +10,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde_json::{Value, json};
 use tandem_metaserver::sidecars::{ReportedSidecar, SidecarCaller, SidecarTable};
 use tandem_protocol::database::Database;
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Grant, SidecarAnswer};
+use tandem_protocol::settings::Namespaces;
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
@@ -62,27 +64,40 @@ fn may_read(grant: Option<&Grant>, key: &[u8]) -> bool {
 
 /// A command can name any key of its client, so it is shown only to that client and to those who
 /// may read everything.
-pub(super) fn json(viewer: &str, grant: Option<&Grant>, table: &SidecarTable) -> Value {
+pub(super) fn json(
+    viewer: &SidecarCaller,
+    grant: Option<&Grant>,
+    table: &SidecarTable,
+    namespaces: &Namespaces,
+) -> Value {
+    // Only an administrator sees the keys and commands of namespaces.
+    let name_of = |prefix| {
+        namespaces.live.get(&prefix).filter(|_| viewer.client.is_none()).map(|it| it.name.as_str())
+    };
     let mut commands = Vec::new();
     let (mut hottest, mut largest) = (BTreeMap::<&Key, u64>::new(), BTreeMap::<&Key, u64>::new());
-    for (holder, ReportedSidecar { report, profile, .. }) in table.sidecars() {
-        if holder == viewer || may_read(grant, b"") {
-            commands.extend(profile.slow_commands.iter().map(|command| (report, command)));
+    for (holder, ReportedSidecar { report, profile, namespace_profiles, .. }) in table.sidecars() {
+        let of_namespaces =
+            namespace_profiles.iter().filter_map(|it| Some((name_of(it.0)?, &it.1)));
+        for (user, profile) in [(report.user.as_str(), profile)].into_iter().chain(of_namespaces) {
+            if holder == viewer.holder || may_read(grant, b"") {
+                commands.extend(profile.slow_commands.iter().map(|it| ((&report.host, user), it)));
+            }
+            for (key, rate) in &profile.hottest {
+                let sum = hottest.entry(key).or_default();
+                *sum = sum.saturating_add(*rate);
+            }
+            largest.extend(profile.largest.iter().map(|(key, bytes)| (key, *bytes)));
         }
-        for (key, rate) in &profile.hottest {
-            let sum = hottest.entry(key).or_default();
-            *sum = sum.saturating_add(*rate);
-        }
-        largest.extend(profile.largest.iter().map(|(key, bytes)| (key, *bytes)));
     }
     commands.sort_by_key(|(_, command)| Reverse((command.unix_seconds, command.latency)));
-    let commands = commands.iter().take(SHOWN_COMMANDS_MAX).map(|(report, command)| {
+    let commands = commands.iter().take(SHOWN_COMMANDS_MAX).map(|((host, user), command)| {
         json!({
             "time": command.unix_seconds,
             "microseconds": command.latency.0 / 1_000,
             "command": command.text,
-            "host": report.host,
-            "user": report.user,
+            "host": host,
+            "user": user,
         })
     });
     let top = |keys: BTreeMap<&Key, u64>| {
@@ -91,11 +106,15 @@ pub(super) fn json(viewer: &str, grant: Option<&Grant>, table: &SidecarTable) ->
         Vec::from_iter(keys.into_iter().take(SHOWN_KEYS_MAX).map(|(key, amount)| {
             let (database, name) = Database::split(key);
             let name = text::escaped(name).to_string();
-            json!({ "database": database.index(), "key": name, "amount": amount })
+            let mut row = json!({ "database": database.index(), "key": name, "amount": amount });
+            if let Keyspace::Namespace(prefix) = database.keyspace() {
+                row["namespace"] = name_of(prefix).into();
+            }
+            row
         }))
     };
     json!({
-        "viewer": viewer,
+        "viewer": viewer.holder,
         "slow_commands": Vec::from_iter(commands),
         "hottest": top(hottest),
         "largest": top(largest),

@@ -9,7 +9,7 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
 use tandem_protocol::settings::NamespaceChange;
 
 use super::super::{
-    TIMEOUT, assert_error, start_sidecar, start_with_spec, text, texts, until_reply,
+    TIMEOUT, assert_error, start_sidecar, start_with_spec, text, texts, until_error, until_reply,
 };
 use super::tools::{content, fill};
 use super::{admin, assert_closed, create, log_in, password_in, show, until_shown};
@@ -117,7 +117,8 @@ fn apply_creates_changes_and_rotates_what_the_file_declares() {
 
     write("password", &new);
     let changed = "blog: unchanged\nshop: changed size 2097152 -> none; cache_databases [1] -> []; \
-                   password; end the previous one with `tandem namespace rotate-password shop --retire`\n";
+                   password; end the previous one with \
+                   `tandem namespace rotate-password shop --retire`\n";
     assert_eq!(apply("").stdout, changed);
     assert_eq!(apply("").stdout, "blog: unchanged\nshop: unchanged\n");
     assert!(show(&cluster, "shop")["bytes_max"].is_null());
@@ -142,8 +143,9 @@ fn resharding_keeps_the_password_the_options_and_every_acknowledged_write() {
     let password = create(&cluster, "shop --size 1GiB --databases 20");
     let mut redis = log_in(&sidecar, &password);
     fill(&mut redis, "shop");
-    let odd = ["MSET", "counter", "0", "\0tandem{db7}/string", "1", "\0tandem{db0}/", "2"];
-    assert_eq!(redis.ask(&odd), ok());
+    // The tools write the keys of other databases and namespaces with such names.
+    assert_error(&redis.ask(&["SET", "\0tandem{db7}/string", "1"]), "ERR keys that start with");
+    assert_eq!(redis.ask(&["SET", "counter", "0"]), ok());
     let backup = cluster.directory().join("backup");
     admin(&cluster, &format!("admin backup {}", path_text(&backup)));
     let before = content(&mut redis);
@@ -202,9 +204,10 @@ fn an_offline_namespace_takes_no_write_and_sends_none_to_the_shared_keyspace() {
     let logins = [
         format!("AUTH {password}"),
         format!("HELLO 2 AUTH default '\"{password}\"'"),
-        "AUTH shop tandem_old".to_owned(),
+        "AUTH shop changeme".to_owned(),
+        format!("HELLO 2 AUTH default {password} SETNAME 'my app'"),
     ];
-    for (login, error) in logins.iter().zip(["TRYAGAIN", "WRONGPASS", "WRONGPASS"]) {
+    for (login, error) in logins.iter().zip(["TRYAGAIN", "WRONGPASS", "WRONGPASS", "ERR"]) {
         let replies = sidecar.connect().pipeline(&[login, "SET key lost"]);
         assert_error(&replies[0], error);
         assert_error(&replies[1], "NOAUTH");
@@ -213,4 +216,15 @@ fn an_offline_namespace_takes_no_write_and_sends_none_to_the_shared_keyspace() {
     assert_eq!(log_in(&sidecar, &password).ask(&["GET", "key"]), text("before"));
     let backup = cluster.directory().join("backup");
     cluster.run("app", &["admin", "backup", path_text(&backup)]).assert_code(5);
+}
+
+#[test]
+fn the_size_and_a_reshard_apply_at_a_sidecar_with_an_administrators_certificate() {
+    let (cluster, _) = start_sidecar(2, &[]);
+    let socket = cluster.directory().join("admin.sock");
+    let sidecar = Sidecar::spawn(&mut cluster.client("ops"), socket);
+    let mut redis = log_in(&sidecar, &create(&cluster, "shop --size 10"));
+    until_error(&mut redis, "SET key value", "OOM");
+    admin(&cluster, "namespace reshard shop --sharded on --disconnect");
+    assert_closed(&mut redis);
 }

@@ -8,6 +8,7 @@ mod sentinel;
 mod tools;
 
 use std::io::Read;
+use std::process::Command;
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Integer, Null};
 use serde_json::Value;
@@ -18,7 +19,9 @@ use super::{
     TIMEOUT, assert_error, start_sidecar, start_with_spec, text, texts, until_error, until_reply,
 };
 use crate::cluster::harness::sidecar::{Redis, Sidecar, ok};
-use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
+use crate::cluster::harness::{
+    BINARY, Finished, TestCluster, client, one_server, pause, until_healthy, wait,
+};
 
 /// Runs a command line as the administrator.
 fn admin(cluster: &TestCluster, line: &str) -> String {
@@ -65,13 +68,14 @@ fn primary_of(cluster: &TestCluster, name: &str) -> ServerId {
 fn a_password_selects_a_namespace_whatever_the_sidecars_options() {
     let options = ["--resp-database", "3", "--resp-channel-database", "3", "--resp-unordered"];
     let (cluster, sidecar) = start_sidecar(8, &options);
-    let (shop, blog) = (create(&cluster, "shop"), create(&cluster, "blog --flush off"));
+    let (shop, blog) =
+        (create(&cluster, "shop"), create(&cluster, "blog --flush off --cache-databases 5"));
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["SET", "who", "shared"]), ok());
     assert_error(&redis.ask(&["AUTH", "blog", &shop]), "WRONGPASS");
     assert_error(&redis.ask(&["AUTH", "default", "tandem_guess"]), "WRONGPASS");
     assert_error(
-        &redis.pipeline(&["MULTI", &format!("AUTH {shop}"), "DISCARD"])[1],
+        &sidecar.connect().pipeline(&["MULTI", &format!("AUTH {shop}"), "DISCARD"])[1],
         "ERR a transaction",
     );
     assert_eq!(redis.ask(&["AUTH", "shop", &shop]), ok());
@@ -92,6 +96,8 @@ fn a_password_selects_a_namespace_whatever_the_sidecars_options() {
         assert!(info.contains(line), "{line}: {info}");
     }
     assert_error(&other.ask(&["FLUSHALL"]), "ERR this command deletes all keys");
+    assert_error(&other.ask(&["FLUSHDB"]), "ERR this command deletes all keys");
+    assert_eq!(other.pipeline(&["SELECT 5", "FLUSHDB", "SELECT 0"]), [ok(), ok(), ok()]);
     admin(&cluster, "namespace set blog --flush on");
     other.until_ok("FLUSHALL");
     assert_eq!(other.ask(&["DBSIZE"]), Integer(0));
@@ -242,6 +248,23 @@ fn a_sharded_cache_of_large_keys_fills_its_size_and_counts_its_own_removals() {
     assert!(redis.ask_text(&["INFO"]).contains("total_connections_received:1\r"));
     let other = log_in(&sidecar, &create(&cluster, "other")).ask_text(&["INFO"]);
     assert!(other.contains("expired_keys:0") && other.contains("evicted_keys:0"), "{other}");
+}
+
+#[test]
+fn an_offline_export_has_the_keys_of_one_namespace() {
+    let (mut cluster, _sidecar) = start_with_spec(&one_server(2), &[]);
+    for name in ["shop", "blog"] {
+        create(&cluster, name);
+        admin(&cluster, &format!("put owner {name} --namespace {name}"));
+    }
+    admin(&cluster, "put owner nobody");
+    cluster.kill_all().expect("they run");
+    for (name, line) in [("shop", "owner\tshop\n"), ("default", "owner\tnobody\n")] {
+        let mut export = Command::new(BINARY);
+        export.args(["--role", "server", "export", "--id", "1", "--namespace", name, "--config"]);
+        let exported = Finished::run(export.arg(cluster.config().path()));
+        assert_eq!(exported.assert_code(0).stdout, line);
+    }
 }
 
 #[test]

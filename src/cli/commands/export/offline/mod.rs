@@ -15,14 +15,16 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use tandem_backup::export::{CollectionFilter, write_collection};
+use tandem_backup::namespaces::SHARED_NAME;
 use tandem_backup::{CollectionView, Omission, require_complete};
 use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
-use tandem_protocol::keyspace::shown_name;
+use tandem_protocol::keyspace::{Keyspace, shown_name, unqualify};
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::row::{Expiration, ValueKind};
+use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
 use tandem_protocol::text;
 use tandem_protocol::types::{Expiry, KeySet, ServerId};
@@ -49,6 +51,8 @@ const FILE_BYTES: u64 = 1 << 20;
 pub struct OfflineExportTask {
     pub server: Option<ServerId>,
     pub state: Option<PathBuf>,
+    /// Without it, the stored keys of all keyspaces are printed.
+    pub namespace: Option<String>,
     pub prefix: Bytes,
     pub strings_only: bool,
 }
@@ -77,7 +81,7 @@ impl LocalTask for OfflineExportTask {
 /// Prints the selected keys in the directory `state`, one key set at a time.
 fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Result<Exit> {
     ensure!(state.is_dir(), "{} is not a directory", state.display());
-    let Some(_lock) = StateDir::take(state)? else {
+    let Some(directory) = StateDir::take(state)? else {
         bail!(
             "{} is in use by a running server: stop the server, or read the keys with `tandem \
              export`",
@@ -86,6 +90,9 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     };
     let workers = workers(state)?;
     ensure!(!workers.is_empty(), "{} is not the state directory of a server", state.display());
+    let keyspace = task.namespace.as_deref().map(|name| keyspace_named(&directory, name));
+    let keyspace = keyspace.transpose()?;
+    let prefix = keyspace.unwrap_or_default().qualify_prefix(&task.prefix);
     let mut system = SystemRows::default();
     let mut omitted = Vec::new();
     for_each_replica(&workers, |set, rows| {
@@ -109,7 +116,13 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
         for (intent, revision) in system.committed_intents(set) {
             rows.apply(intent.rows.iter().cloned(), *revision);
         }
-        let damaged = rows.for_each(&task.prefix, |mut row| {
+        let damaged = rows.for_each(&prefix, |mut row| {
+            if is_system(&row.key) || keyspace.is_some_and(|it| it != Keyspace::of(&row.key)) {
+                return Ok(());
+            }
+            if keyspace.is_some() {
+                row.key = unqualify(&row.key);
+            }
             if row.kind == ValueKind::PagedString {
                 let pages = &rows.pages(&row.value)?;
                 match (CollectionView { kind: row.kind, header: row.value.clone(), pages })
@@ -124,9 +137,7 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
                     }
                 }
             }
-            if is_system(&row.key)
-                || row.kind.is_collection() && !filter.admits(&row.key, row.kind)?
-            {
+            if row.kind.is_collection() && !filter.admits(&row.key, row.kind)? {
                 return Ok(());
             }
             let deadline = system.deadline(row.expiration).filter(|_| format == OutputFormat::Json);
@@ -191,6 +202,18 @@ fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Resul
     print_stderr(format_args!("tandem: exported {keys} keys"));
     require_complete("export", &omitted, &Terminal)?;
     Ok(exit)
+}
+
+/// Finds a namespace in the server's copy of the cluster settings.
+fn keyspace_named(directory: &StateDir, name: &str) -> Result<Keyspace> {
+    if name == SHARED_NAME {
+        return Ok(Keyspace::Shared);
+    }
+    let encoded = directory.settings()?.context("the directory has no cluster settings")?;
+    let settings: VersionedSettings =
+        postcard::from_bytes(&encoded).context("cannot decode the server's cluster settings")?;
+    let found = settings.namespaces.named(name).map(|(prefix, _)| Keyspace::Namespace(prefix));
+    found.with_context(|| format!("this server knows no namespace named '{}'", name.escape_debug()))
 }
 
 /// The data that a state directory lacks.

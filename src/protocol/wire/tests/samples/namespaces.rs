@@ -50,10 +50,16 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     };
     let status = NamespaceStatus { name: "a".to_owned(), key_set: None, options, size, activity };
     let overview = Box::new(Overview { namespaces: vec![status], ..Overview::default() });
-    let report =
-        SidecarRequest::Namespaces { id: SidecarId(1), activity: vec![(prefix, activity)] };
-    let reported =
-        Box::new(SidecarAnswer::Namespaces { registration: 1, sizes: vec![(prefix, size)] });
+    let report = SidecarRequest::Namespaces {
+        id: SidecarId(1),
+        activity: vec![(prefix, activity)],
+        profiles: vec![(prefix, SidecarProfile::default())],
+    };
+    let reported = Box::new(SidecarAnswer::Namespaces {
+        registration: 1,
+        profiling: Profiling::Commands,
+        sizes: vec![(prefix, size)],
+    });
     let refusal =
         ClusterRefusal::Settings(SettingsError::Namespace(NamespaceError::OlderMetaserver(2)));
     let change =

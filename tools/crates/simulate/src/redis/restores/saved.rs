@@ -11,7 +11,7 @@ use tandem_backup::restore::key::{ConflictPolicy, KeyRequest, KeyRestore, Target
 use tandem_backup::restore::replace::delete_keys;
 use tandem_backup::{CollectionUpload, UploadError};
 use tandem_client::engine::BatchOutcome;
-use tandem_client::{Error, ScanOptions, Session};
+use tandem_client::{ScanOptions, Session};
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
 use tandem_protocol::collections::{Operation, OperationReply};
 use tandem_protocol::keyspace::{Keyspace, unqualify};
@@ -99,7 +99,7 @@ async fn write(
             let mut restore = KeyRestore::new(key, value.clone(), expiration.clone(), policy);
             while let ControlFlow::Continue(KeyRequest::Command(command)) = restore.next() {
                 let result = session.engine().execute(command).await;
-                restore.on_result(result.map_err(Error::from)).ok()?;
+                restore.on_result(result).ok()?;
             }
             Some(())
         }
