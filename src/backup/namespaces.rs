@@ -14,6 +14,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 
 use crate::BackupError;
+use crate::context::BackupContext;
 use crate::file::BackupBlock;
 use crate::row::{LiveLeases, SavedExpiration, SavedRow};
 
@@ -40,10 +41,10 @@ pub fn list(client: &Client, timeout: Duration) -> Result<Namespaces, BackupErro
     Ok(list_with_hidden(client, timeout)?.0)
 }
 
-/// Fails if a backup by this client would lack namespaces.
-pub fn require_all(client: &Client, timeout: Duration) -> Result<(), BackupError> {
-    if list_with_hidden(client, timeout)?.1 > 0 {
-        return Err(BackupError::refused(OMITTED));
+/// Warns if a backup by this client would lack namespaces.
+pub fn warn_about_omitted(context: &BackupContext) -> Result<(), BackupError> {
+    if list_with_hidden(&context.client, context.timeout)?.1 > 0 {
+        context.frontend.warn(OMITTED);
     }
     Ok(())
 }

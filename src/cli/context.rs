@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem_backup::BackupContext;
+use tandem_backup::remote::RedisServer;
 use tandem_client::{Client, ClientCredentials, Session};
 use tandem_config::ResolvedClientConfig;
 use tandem_protocol::keyspace::Keyspace;
@@ -39,6 +40,21 @@ impl CommandContext {
     /// The stored form of a key on the command line.
     pub fn key(&self, key: &Key) -> Key {
         self.keyspace.qualify(key)
+    }
+
+    /// Refuses a URL that selects a database which the keyspace does not have.
+    pub fn require_database_of(&self, server: &RedisServer) -> Result<(), CommandError> {
+        match server.url.database {
+            Some(number) if number >= u64::from(self.databases) => {
+                Err(CommandError::usage(format!(
+                    "cannot import database {number}: {} has the databases 0 to {}; a namespace \
+                     can have more, with --databases",
+                    self.for_backup().describe_keyspace(),
+                    self.databases - 1
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn for_backup(&self) -> BackupContext {

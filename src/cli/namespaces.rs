@@ -76,10 +76,10 @@ pub fn require_space(context: &CommandContext) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Refuses a backup that would silently lack the namespaces.
-pub fn require_all(context: &CommandContext) -> Result<(), CommandError> {
+/// A backup with a client's certificate has only the shared keyspace.
+pub fn warn_about_omitted(context: &CommandContext) -> Result<(), CommandError> {
     if context.credentials.identity.role != IdentityRole::Admin {
-        namespaces::require_all(&context.client, context.timeout)?;
+        namespaces::warn_about_omitted(&context.for_backup())?;
     }
     Ok(())
 }

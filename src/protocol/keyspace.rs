@@ -276,7 +276,9 @@ mod tests {
                     assert_eq!(Database::split(&key), (database, &name[..]));
                     assert_eq!((Keyspace::of(&key), database.keyspace()), (keyspace, keyspace));
                     assert!(SYSTEM_END < &key[..] && &key[..] < NAMESPACES_END);
-                    assert!(!is_reserved(&key) && !is_system(&key) && !is_functions_key(&key));
+                    let has_reserved_name = name.starts_with(crate::system::RESERVED_PREFIX);
+                    assert_eq!(is_reserved(&key), database.index() == 0 && has_reserved_name);
+                    assert!(!is_system(&key) && !is_functions_key(&key));
                     assert!(has_prefix(&key, keyspace.prefix()));
                     assert!(!has_prefix(&key, b"") && !has_prefix(&key, SYSTEM_END));
                 }

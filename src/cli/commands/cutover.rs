@@ -91,6 +91,7 @@ impl ClientTask for CutoverTask {
         // The end of an SSH session must not leave the source between two steps.
         inherited::ignore_hangup().map_err(signal_error)?;
         let CutoverTask(server, options) = self;
+        context.require_database_of(server)?;
         namespaces::require_space(context)?;
         let (paused_ms, text) = match cutover::run(&context.for_backup(), server, *options)? {
             CutoverOutcome::Completed { paused } => {
@@ -111,6 +112,7 @@ impl ClientTask for UndoCutoverTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        context.require_database_of(&self.0)?;
         cutover::undo(&context.for_backup(), &self.0)?;
         context.succeed(|| json!({ "state": "reopened" }), "the source accepts writes again")
     }

@@ -53,6 +53,7 @@ impl ClientTask for VerifyRedisTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        context.require_database_of(&self.0)?;
         let Verification { compared, different, changing, differences, changing_keys } =
             verify::run(&context.for_backup(), &self.0)?;
         let mut summary = format!("{} compared, {different} different", counted(compared, "key"));

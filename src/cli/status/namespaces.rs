@@ -70,7 +70,7 @@ pub fn table<'a>(
         if key_set.is_some() && capacity.is_some_and(|capacity| size.bytes > capacity / 3) {
             text += &format!(
                 "LARGE: {name} takes over a third of a server. Spread it over all servers with \
-                 `tandem namespace reshard {name} --sharded on`.\n"
+                 `tandem namespace reshard {name} --sharded on`, which needs space for a copy.\n"
             );
         }
         if options.is_offline {

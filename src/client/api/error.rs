@@ -332,7 +332,8 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &crate::Refusal) -> fmt::Result 
     match refusal {
         Refusal::PermissionDenied | Refusal::CertificateRevoked => f.write_str(
             "permission denied; an administrator can grant this client access under [access] in \
-             cluster.toml, unless the client is revoked, or its namespace or password is gone",
+             cluster.toml, unless the client is revoked, its password is retired, or the \
+             namespace is deleted or offline for a reshard",
         ),
         Refusal::QuotaExceeded => write!(
             f,

@@ -114,6 +114,8 @@ impl NamespacePassword {
     /// namespace for that of a user who needs none.
     pub const PREFIX: &str = "tandem_";
     pub const BYTES_MAX: usize = 512;
+    /// How many must follow the prefix. With letters and digits, that is 128 bits.
+    pub const RANDOM_CHARACTERS_MIN: usize = 22;
 
     /// Returns `None` if no namespace can have this password.
     #[must_use]

@@ -376,7 +376,7 @@ mod tests {
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("XINFO groups k x", "ERR wrong number of arguments for 'xinfo|groups' command"),
-            ("SELECT 16", "ERR DB index is out of range"),
+            ("SELECT 255", "ERR DB index is out of range"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

@@ -1,6 +1,7 @@
 //! `AUTH`, which moves a connection to the `RespServer` of its user or its namespace.
 
 use std::rc::Rc;
+use std::slice;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -35,16 +36,25 @@ impl RespConnection {
     pub(super) async fn on_login_failed(&mut self, credentials: &[Bytes], error: &RespReply) {
         // As in Redis. The connection would otherwise keep its place.
         self.socket.is_closing |= *error == too_many_clients();
-        if self.socket.needs_auth
+        if self.server.shared.options.needs_auth()
+            || self.socket.needs_auth
             || !Arc::ptr_eq(&self.server.user, &self.server.shared.default_user)
         {
             return;
         }
-        self.socket.needs_auth = match credentials {
-            [.., password] if is_for_namespace(password) => true,
-            [name, _] if name != DEFAULT_USER => self.server.may_have_namespaces().await,
-            _ => false,
-        };
+        let has_name = matches!(credentials, [name, _, ..] if name != DEFAULT_USER);
+        self.socket.needs_auth = self.is_for_namespace(credentials).await
+            || has_name && self.server.may_have_namespaces().await;
+    }
+
+    /// Also recognizes a password with the quotes or spaces of a configuration file around it. One
+    /// that is too short for a namespace may be a placeholder, or left from a Redis server.
+    async fn is_for_namespace(&self, words: &[Bytes]) -> bool {
+        match words.iter().filter_map(|word| random_length(word)).max() {
+            None => false,
+            Some(NamespacePassword::RANDOM_CHARACTERS_MIN..) => true,
+            Some(_) => Box::pin(self.server.may_have_namespaces()).await,
+        }
     }
 
     async fn log_in(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
@@ -56,11 +66,12 @@ impl RespConnection {
         };
         let found = match (configured_user(&shared, name, given), NamespacePassword::new(given)) {
             (Some(user), _) => Some((user, None)),
-            (None, Some(password)) => {
+            (None, password) if self.is_for_namespace(slice::from_ref(given)).await => {
+                let password = password.ok_or_else(wrong_password)?;
                 let found = Box::pin(self.server.log_in(name, &password)).await?;
                 found.map(|(user, login)| (user, Some(login)))
             }
-            _ if shared.options.needs_auth() || is_for_namespace(given) => None,
+            _ if shared.options.needs_auth() => None,
             _ if name.is_none() => {
                 return Err(RespReply::error(
                     "ERR AUTH <password> called without any password configured for the default \
@@ -71,9 +82,7 @@ impl RespConnection {
                 (name == Some(DEFAULT_USER.as_bytes())).then(|| (shared.default_user.clone(), None))
             }
         };
-        let (user, login) = found.ok_or_else(|| {
-            RespReply::error("WRONGPASS invalid username-password pair or user is disabled.")
-        })?;
+        let (user, login) = found.ok_or_else(wrong_password)?;
         let server = self.server.for_user(&user);
         self.move_to(server.map_err(|cause| {
             RespReply::no_effect(format!("cannot connect as this user: {cause}"))
@@ -121,10 +130,15 @@ impl RespConnection {
     }
 }
 
-/// Also recognizes a password with the quotes or spaces of a configuration file around it.
-fn is_for_namespace(password: &[u8]) -> bool {
+/// The number of bytes that follow the prefix of a namespace's password, if `word` contains it.
+fn random_length(word: &[u8]) -> Option<usize> {
     let prefix = NamespacePassword::PREFIX.as_bytes();
-    password.windows(prefix.len()).any(|bytes| bytes == prefix)
+    let start = word.windows(prefix.len()).position(|bytes| bytes == prefix)?;
+    Some(word.len() - start - prefix.len())
+}
+
+fn wrong_password() -> RespReply {
+    RespReply::error("WRONGPASS invalid username-password pair or user is disabled.")
 }
 
 /// The user of `--resp-password-file` or `--resp-users` with this password.

@@ -38,9 +38,9 @@ impl RespConnection {
             }
             LocalCommand::Hello => {
                 let result = self.hello(&args[1..]).await;
-                let login = args.windows(3).find(|words| is_keyword(&words[0], "auth"));
+                let login = args.iter().position(|word| is_keyword(word, "auth"));
                 if let (Err(error), Some(login)) = (&result, login) {
-                    Box::pin(self.on_login_failed(&login[1..], error)).await;
+                    Box::pin(self.on_login_failed(&args[login + 1..], error)).await;
                 }
                 return result;
             }

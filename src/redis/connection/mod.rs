@@ -38,6 +38,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::execution::runner::{CommandRunner, InfoSource};
 use crate::pubsub::PushMessage;
+use crate::resp::failure::Failure;
 use crate::resp::parser::ProtocolError;
 use crate::resp::reply::RespReply;
 use crate::state::clients::ClientRecord;
@@ -231,6 +232,11 @@ impl RespConnection {
             // Some libraries crash on a reply that answers no command.
             Err(error) if server.user.keyspace() != Keyspace::Shared => {
                 tracing::info!(namespace = server.user.name, ?error, "closing a subscriber");
+                if let RespReply::Error(Failure::Denied(_)) = error
+                    && let Some(login) = &*socket.record.login.borrow()
+                {
+                    server.shared.on_login_refused(login);
+                }
                 socket.is_closing = true;
                 if !is_sent {
                     socket.abort();

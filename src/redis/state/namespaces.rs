@@ -58,6 +58,8 @@ struct KnownPassword {
     hash: PasswordHash,
     /// The latest version of the cluster settings in which it was valid.
     version: u64,
+    /// A server has refused it since, so the next login must ask again.
+    was_refused: bool,
 }
 
 /// What a connection in a namespace has logged in with.
@@ -76,6 +78,15 @@ impl SharedSidecar {
             login_permits: Semaphore::new(CONCURRENT_LOGINS),
             added: Notify::new(),
         });
+    }
+
+    /// A client that reconnects before the next refresh must fail at `AUTH`, where libraries expect
+    /// it, and not at the subscriptions that they repeat.
+    pub(crate) fn on_login_refused(&self, login: &NamespaceLogin) {
+        let Some(table) = self.namespaces.get() else { return };
+        for password in table.known.lock().passwords.values_mut() {
+            password.was_refused |= password.hash == login.hash;
+        }
     }
 
     /// The source of a user's RDB files. That of a namespace presents only its own passwords.
@@ -110,7 +121,7 @@ impl NamespaceTable {
 
     fn find(&self, password: &NamespacePassword) -> Option<(Arc<SharedUser>, PasswordHash)> {
         let known = self.known.lock();
-        let found = known.passwords.get(password)?;
+        let found = known.passwords.get(password).filter(|it| !it.was_refused)?;
         Some((known.users.get(&found.prefix)?.clone(), found.hash))
     }
 
@@ -124,7 +135,9 @@ impl NamespaceTable {
     ) -> Option<Arc<SharedUser>> {
         let mut known = self.known.lock();
         let KnownPassword { prefix, version, .. } = found;
-        if !known.passwords.contains_key(password) {
+        if let Some(known) = known.passwords.get_mut(password) {
+            known.was_refused = false;
+        } else {
             self.presented.add(password.clone(), found.version);
             known.passwords.insert(password.clone(), found);
         }
@@ -244,7 +257,7 @@ impl RespServer {
         if namespace.options.is_offline {
             return Err("the namespace is offline while `tandem namespace reshard` runs".to_owned());
         }
-        let found = KnownPassword { prefix, hash, version };
+        let found = KnownPassword { prefix, hash, version, was_refused: false };
         if let Some(user) = table.insert(&self.shared, password, found, namespace) {
             let is_first = !std::mem::replace(&mut table.known.lock().has_tasks, true);
             let start = move |default: &Rc<RespServer>| start_tasks(default, user, is_first);

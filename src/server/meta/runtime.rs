@@ -175,7 +175,7 @@ impl MetaRuntime {
         // After a failover from a silent server, its successors report the same keys.
         let view = self.view.load();
         let configurations = || view.sets.iter().filter_map(|set| set.configuration.as_ref());
-        self.quotas.retain_reports(|link| {
+        self.quotas.retain_reports(clock::now(), |link| {
             let member = self.servers.get(&link).and_then(|connection| connection.hello().from);
             configurations().any(|it| Some(it.primary.server) == member.map(|it| it.server))
         });

@@ -100,7 +100,9 @@ pub(super) fn printed(frame: &OwnedFrame) -> String {
 /// Runs every command with `key` in each position, and with the arguments of most syntaxes.
 pub(super) fn run_every_command(attacker: &mut Redis, key: &str) {
     let names = printed(&attacker.ask(&["COMMAND", "LIST"]));
-    let names = Vec::from_iter(names.split(' ').filter(|name| !MODAL.contains(name)));
+    let mut names = Vec::from_iter(names.split(' ').filter(|name| !MODAL.contains(name)));
+    // A failed login can leave the connection without access.
+    names.sort_by_key(|name| *name == "auth");
     assert!(names.len() > 200, "{names:?}");
     let arguments = [
         "K",

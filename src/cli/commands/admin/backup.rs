@@ -35,7 +35,7 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        crate::namespaces::require_all(context)?;
+        crate::namespaces::warn_about_omitted(context)?;
         let directory = &self.directory;
         inherited::restrict_umask();
         let manifest = tandem_backup::back_up(&context.for_backup(), directory)?;

@@ -23,6 +23,7 @@ impl ClientTask for DryRunTask {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let source = self.0.server.as_ref();
+        source.map(|source| context.require_database_of(&source.server)).transpose()?;
         let assessment = source.map(|source| assess::run(&source.server, context.timeout));
         let Assessment { mut problems, mut notes } = assessment.unwrap_or_default();
         let preview = import::preview(&context.for_backup(), &self.0)?;

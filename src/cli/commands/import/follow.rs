@@ -34,6 +34,7 @@ impl ClientTask for FollowImportTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        context.require_database_of(&self.server)?;
         let printed: Cell<Option<(&str, Time)>> = Cell::new(None);
         let report = |status| {
             let state = state_of(status);

@@ -176,6 +176,7 @@ impl ClientTask for ImportOptions {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        self.server.as_ref().map(|it| context.require_database_of(&it.server)).transpose()?;
         report(context, import::run(&context.for_backup(), self)?)
     }
 }

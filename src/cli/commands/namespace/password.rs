@@ -17,9 +17,6 @@ use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::{namespaces, status};
 
-/// With letters and digits, that is 128 bits.
-const RANDOM_CHARACTERS_MIN: usize = 22;
-
 const DEFAULT_ADDRESS: &str = "127.0.0.1:6379";
 
 /// The password is printed even if the metaserver has just failed.
@@ -100,7 +97,7 @@ impl NewPassword {
         let random = text.strip_prefix(NamespacePassword::PREFIX)?;
         let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_".contains(it);
         let password = NamespacePassword::new(text.as_bytes())?;
-        (random.len() >= RANDOM_CHARACTERS_MIN && random.chars().all(is_plain))
+        (random.len() >= NamespacePassword::RANDOM_CHARACTERS_MIN && random.chars().all(is_plain))
             .then(|| NewPassword { hash: hash_password(&password), text: text.to_owned() })
     }
 

@@ -10,6 +10,7 @@ use serde_json::json;
 use tandem_backup::BackupContext;
 use tandem_backup::import::{self, CopySource};
 use tandem_client::block_on;
+use tandem_config::ClusterLocation;
 use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
 use tandem_protocol::settings::{Namespace, NamespaceChange, NamespaceOptions};
 use tandem_protocol::space::SpaceThresholds;
@@ -109,12 +110,16 @@ impl Args {
         let own = overview.namespaces.iter().find(|namespace| namespace.name == self.name);
         let sets = Vec::from_iter(view.spread().key_sets_of(copy.as_bytes()));
         let bytes_per_set = own.map_or(0, |it| it.size.bytes) / sets.len().max(1) as u64;
+        let thresholds = match &context.config.location {
+            ClusterLocation::Listed(config) => config.thresholds(),
+            ClusterLocation::Endpoints(_) => SpaceThresholds::default(),
+        };
         for (server, space) in &overview.spaces {
             let configurations =
                 sets.iter().filter_map(|set| view.set(*set)?.configuration.as_ref());
             let held = configurations.filter(|it| it.members().any(|it| it.server == *server));
             let needed = bytes_per_set * held.count() as u64;
-            let limit = space.capacity / 100 * u64::from(SpaceThresholds::default().soft);
+            let limit = thresholds.eviction_bytes(space.capacity);
             // A copy of under a thousandth of the space changes nothing for other namespaces.
             if needed > limit.saturating_sub(space.used).max(space.capacity / 1_000) {
                 return Err(CommandError::refused(format!(
@@ -139,8 +144,8 @@ impl Args {
                 .map_err(CommandError::unavailable)?;
         if found.as_ref().is_some_and(|it| !it.phase.has_ended()) {
             return Err(CommandError::refused(format!(
-                "{} has an unfinished `import --follow`; run `tandem cutover` first, or import \
-                 into a new namespace",
+                "{} has an unfinished `import --follow`; run `tandem cutover` first. To \
+                 abandon the import, stop it and delete the key tandem:import of database 15",
                 self.name
             )));
         }

@@ -67,9 +67,9 @@ impl QuotaTracker {
     }
 
     /// Drops the reports of the links whose server `is_primary` of no key set.
-    pub fn retain_reports(&mut self, is_primary: impl Fn(LinkId) -> bool) {
+    pub fn retain_reports(&mut self, now: Time, is_primary: impl Fn(LinkId) -> bool) {
         for link in Vec::from_iter(self.reports.keys().copied().filter(|link| !is_primary(*link))) {
-            self.report(link, BTreeMap::new());
+            self.on_disconnect(now, link);
         }
     }
 
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(over(&mut quotas, 11), Some(1));
         assert_eq!(over(&mut quotas, 13), Some(0), "no other primary has reported these bytes");
         quotas.report(LinkId(3), half());
-        quotas.retain_reports(|link| link != LinkId(1));
+        quotas.retain_reports(at(14), |link| link != LinkId(1));
         assert_eq!(over(&mut quotas, 14), Some(0), "a deposed primary does not count");
     }
 }

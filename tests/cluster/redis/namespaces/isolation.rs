@@ -69,6 +69,10 @@ fn assert_isolated(attacker: &dyn Fn() -> Redis, victim: &dyn Fn() -> Redis) {
     for name in ["string", "list"] {
         attacker.pipeline(&["SELECT 0", "FLUSHALL"]);
         run_every_command(&mut attacker, &format!("blog:{name}"));
+        if attacker.ask(&["ECHO", "served"]) != text("served") {
+            attacker.ask(&["RESET"]);
+        }
+        assert_eq!(attacker.ask(&["ECHO", "served"]), text("served"));
     }
     attacker.pipeline(&["FLUSHALL", "FUNCTION FLUSH", "SCRIPT FLUSH", "CLIENT KILL TYPE pubsub"]);
     assert_eq!(victim.pipeline(&dumps), stored);

@@ -206,8 +206,11 @@ fn an_offline_namespace_takes_no_write_and_sends_none_to_the_shared_keyspace() {
         format!("HELLO 2 AUTH default '\"{password}\"'"),
         "AUTH shop changeme".to_owned(),
         format!("HELLO 2 AUTH default {password} SETNAME 'my app'"),
+        format!("HELLO 2 AUTH {password}"),
+        format!("AUTH default {password} extra"),
     ];
-    for (login, error) in logins.iter().zip(["TRYAGAIN", "WRONGPASS", "WRONGPASS", "ERR"]) {
+    let errors = ["TRYAGAIN", "WRONGPASS", "WRONGPASS", "ERR", "ERR", "ERR"];
+    for (login, error) in logins.iter().zip(errors) {
         let replies = sidecar.connect().pipeline(&[login, "SET key lost"]);
         assert_error(&replies[0], error);
         assert_error(&replies[1], "NOAUTH");
@@ -215,7 +218,21 @@ fn an_offline_namespace_takes_no_write_and_sends_none_to_the_shared_keyspace() {
     admin(&cluster, "namespace reshard shop --sharded off");
     assert_eq!(log_in(&sidecar, &password).ask(&["GET", "key"]), text("before"));
     let backup = cluster.directory().join("backup");
-    cluster.run("app", &["admin", "backup", path_text(&backup)]).assert_code(5);
+    let partial = cluster.run("app", &["admin", "backup", path_text(&backup)]).assert_code(0);
+    assert!(partial.stderr.contains("only an administrator's backup"), "{}", partial.stderr);
+    for command in ["import", "verify", "cutover"] {
+        let refused = cluster.run("ops", &[command, "redis://127.0.0.1:1/16"]).assert_code(2);
+        assert!(refused.stderr.contains("cannot import database 16"), "{}", refused.stderr);
+    }
+}
+
+#[test]
+fn a_leftover_password_is_ignored_until_the_cluster_has_a_namespace() {
+    let (cluster, sidecar) = start_sidecar(2, &[]);
+    let commands = ["AUTH default my_tandem_password", "ECHO served"];
+    assert_eq!(sidecar.connect().pipeline(&commands)[1], text("served"));
+    create(&cluster, "shop");
+    assert_error(&sidecar.connect().pipeline(&commands)[1], "NOAUTH");
 }
 
 #[test]

@@ -85,7 +85,7 @@ fn urls_are_parsed_and_printed_without_credentials() {
         "redis://",
         "redis://:secret@a:b",
         "redis://a/b",
-        "redis://:secret@a/16",
+        "redis://:secret@a/255",
         "redis://secret?more@a",
         "redis+sentinel://:secret@a",
     ] {

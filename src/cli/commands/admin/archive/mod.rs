@@ -74,7 +74,6 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        crate::namespaces::require_all(context)?;
         let policy = RetentionPolicy {
             keep: self.keep,
             full_every: self.full_every,
