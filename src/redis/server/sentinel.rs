@@ -45,8 +45,8 @@ struct SentinelPort {
     sidecar: Arc<SharedSidecar>,
     options: SentinelOptions,
     facts: RefCell<SentinelFacts>,
-    /// While it is false, the port has no connections. Some libraries ask another Sentinel only
-    /// after a connection has failed.
+    /// While it is false, the port closes every connection. Some libraries ask another Sentinel
+    /// only after a connection has failed.
     reaches_cluster: watch::Sender<bool>,
     /// The host that has failed last.
     lost_host: watch::Sender<String>,
@@ -84,13 +84,8 @@ impl SentinelPort {
             self.connections.update(|count| count + 1);
             let port = self.clone();
             spawn_local(async move {
-                let mut reaches_cluster = port.reaches_cluster.subscribe();
-                tokio::select! {
-                    biased;
-                    _ = reaches_cluster.wait_for(|reaches| !reaches) => {}
-                    result = port.serve(stream) => if let Err(error) = result {
-                        tracing::debug!("a Sentinel connection failed: {error}");
-                    },
+                if let Err(error) = port.serve(stream).await {
+                    tracing::debug!("a Sentinel connection failed: {error}");
                 }
                 port.connections.update(|count| count - 1);
             });
@@ -117,24 +112,30 @@ impl SentinelPort {
         let mut session = SentinelSession::new(&self.options, *run_id, host, port.load(Relaxed));
         let mut parser = RequestParser::new(LIMITS, true);
         let mut lost_host = self.lost_host.subscribe();
+        let mut reaches_cluster = self.reaches_cluster.subscribe();
         while !session.has_quit {
             let mut limited = (&mut reader).take(READ_BYTES);
             let mut output = BytesMut::new();
             tokio::select! {
-                read = limited.read_buf(&mut parser.received) => match read? {
-                    0 => return Ok(()),
-                    _ => self.answer(&mut session, &mut parser, &mut output),
-                },
+                biased;
+                _ = reaches_cluster.wait_for(|reaches| !reaches) => break,
                 Ok(()) = lost_host.changed() => {
                     for message in session.on_host_lost(&lost_host.borrow(), &self.facts.borrow()) {
                         message.write(session.version, &mut output);
                     }
+                },
+                read = limited.read_buf(&mut parser.received) => match read? {
+                    0 => return Ok(()),
+                    _ => self.answer(&mut session, &mut parser, &mut output),
                 },
             }
             timeout(WRITE_TIMEOUT, writer.write_all(&output)).await??;
             timeout(WRITE_TIMEOUT, writer.flush()).await??;
             tokio::task::yield_now().await;
         }
+        // Ruby's library tries another Sentinel after an orderly close, but not after a TLS error.
+        timeout(WRITE_TIMEOUT, writer.shutdown()).await??;
+        timeout(WRITE_TIMEOUT, tokio::io::copy(&mut reader, &mut tokio::io::sink())).await??;
         Ok(())
     }
 
