@@ -25,7 +25,7 @@ class Library:
     producer: str
     worker: str | None = None
     # The worker's connections that fetch jobs with BRPOP. With any store, a job is lost if the host
-    # fails between the removal of the job and the reply.
+    # fails between the removal of the job and the reply, or if the worker discards the connection.
     fetchers: int = 0
 
     def install(self, packages: Path) -> tuple[Path, dict[str, str]]:
