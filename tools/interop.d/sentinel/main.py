@@ -11,7 +11,13 @@ from itertools import product
 from pathlib import Path
 
 from applications import LIBRARIES, Application
-from deployments import START_SECONDS, STORES, counts_all_sentinels, holds_within, issue_certificate
+from deployments import (
+    START_SECONDS,
+    STORES,
+    counts_all_sentinels,
+    holds_within,
+    issue_certificate,
+)
 from installer import Unavailable
 from launcher import Cluster
 from namespaces import enter_private_network

@@ -230,6 +230,15 @@ fn restart_obstacle(world: &World) -> Option<String> {
     missing_server(world).or_else(|| healed::obstacle(world))
 }
 
+/// After the number of replicas is lowered, a key set can keep all of them until the next sweep.
+fn is_shrinking(world: &World) -> bool {
+    let replicas = world.meta.disk.cluster().map_or(usize::MAX, |row| row.replicas.into());
+    world.meta.disk.sets().any(|row| {
+        row.target.len() > replicas
+            || row.configuration.as_ref().is_some_and(|it| it.copies() > replicas)
+    })
+}
+
 /// Finds a server that is down, or that was asked to stop and still runs.
 fn missing_server(world: &World) -> Option<String> {
     let leaving = &world.fault_state.as_ref()?.leaving;
@@ -296,7 +305,9 @@ impl RandomDriver<'_> {
             self.wait_for(settling);
             let is_same = calm::epochs(&self.world.truth) == before;
             if self.world.violation.is_some()
-                || (is_same && restart_obstacle(&self.world).is_none())
+                || (is_same
+                    && restart_obstacle(&self.world).is_none()
+                    && !is_shrinking(&self.world))
             {
                 return;
             }
