@@ -140,6 +140,13 @@ pub struct ServerLimits {
 }
 
 impl ServerLimits {
+    /// The memory for the latest notifications of a worker's namespaces, which is in addition to
+    /// the watch history (rule 85).
+    #[must_use]
+    pub fn namespace_history_bytes_max(&self) -> usize {
+        self.watch_history_bytes_max / 8
+    }
+
     /// Maximum size of a learner's expiry index, in bytes. A primary checks only committed keys
     /// against `expiries_bytes_max`, so a full window can exceed it, and a short key counts for up
     /// to eight times its length. A learner has one such index from the copy and one from the log.

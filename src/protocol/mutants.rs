@@ -529,6 +529,8 @@ mutants! {
         "settings from a server that was down bring a retired password back";
     PurgeMissesLateWrite "purge-misses-late-write"
         "a key that commits after the purge of its deleted namespace stays";
+    NamespaceSkipsEvicted "namespace-skips-evicted"
+        "a subscription is answered from a namespace's history that has lost some of its messages";
     NamespaceFeedsSplit "namespace-feeds-split"
         "each channel of a namespace has its own watch, so that messages overtake each other";
     ReplyOvertakesInvalidation "reply-overtakes-invalidation"

@@ -89,6 +89,7 @@ pub struct MemoryUsage {
     /// Requests that wait for admission.
     pub queued: usize,
     pub watch_history: usize,
+    pub namespace_history: usize,
     /// The large transactions and the reservations at primaries (rules 61 and 62).
     pub large_transactions: usize,
     /// The space that intents will still take in the store (rule 79).
@@ -105,6 +106,8 @@ impl MemoryUsage {
         self.primary_writes = self.primary_writes + after.primary_writes - before.primary_writes;
         self.queued = self.queued + after.queued - before.queued;
         self.watch_history = self.watch_history + after.watch_history - before.watch_history;
+        self.namespace_history =
+            self.namespace_history + after.namespace_history - before.namespace_history;
         self.claimed_space = self.claimed_space + after.claimed_space - before.claimed_space;
         self.plain_writes = self.plain_writes + after.plain_writes - before.plain_writes;
         self.large_transactions =

@@ -4,6 +4,7 @@
 //! except that clients are redirected and a stale primary is fenced.
 
 use tandem_protocol::key_counts::KeyCounts;
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{
     LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Reply, Request,
     ResyncBase,
@@ -669,6 +670,11 @@ impl Replica {
         if let Some(watch) = &mut self.state.watch {
             watch.evict(part);
         }
+    }
+
+    /// Evicts the oldest block of a namespace's history. Returns the size that remains.
+    pub(crate) fn evict_namespace_history(&mut self, namespace: NamespacePrefix) -> Option<usize> {
+        self.state.watch.as_mut()?.namespaces.evict(namespace)
     }
 }
 

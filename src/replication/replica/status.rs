@@ -1,5 +1,6 @@
 //! Read-only queries about a replica, for its worker, the metaserver, metrics and the simulator.
 
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{
     KeySetSeal, LogEnd, ProbeReport, ReplicaActivity, ReplicaHeartbeat, ReplicaStateReport, ToMeta,
     WriteStatus,
@@ -154,6 +155,7 @@ impl Replica {
             primary_writes,
             queued,
             watch_history,
+            namespace_history: self.state.watch.as_ref().map_or(0, |it| it.namespaces.bytes()),
             large_transactions,
             claimed_space: self.state.claimed_bytes(),
             plain_writes: self.log().plain_bytes(),
@@ -163,6 +165,11 @@ impl Replica {
     /// The commit time of the changes that `evict_watch_history` would remove.
     pub(crate) fn oldest_watch_history(&self, part: WatchHistoryPart) -> Option<Time> {
         self.state.watch.as_ref()?.oldest(part)
+    }
+
+    /// The size of each namespace's separate history.
+    pub(crate) fn namespace_histories(&self) -> impl Iterator<Item = (NamespacePrefix, usize)> {
+        self.state.watch.iter().flat_map(|watch| watch.namespaces.sizes())
     }
 
     /// The part of the watch history that holds notifications.

@@ -431,6 +431,7 @@ impl Worker {
             self.with_replica(set, now, effects, Replica::flush);
         }
         self.replicas.evict_watch_history(self.limits.watch_history_bytes_max);
+        self.replicas.evict_namespace_histories(self.limits.namespace_history_bytes_max());
         if self.pending.dirty.is_empty() {
             // Reuses the allocation.
             self.pending.dirty = dirty;

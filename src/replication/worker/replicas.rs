@@ -113,6 +113,24 @@ impl WorkerReplicas {
         self.evict_down_to(target, WatchHistoryPart::Everything);
     }
 
+    /// Evicts from the largest histories of namespaces until all fit into `budget` (rule 85).
+    pub fn evict_namespace_histories(&mut self, budget: usize) {
+        if self.memory.namespace_history <= budget {
+            return;
+        }
+        let mut largest = BinaryHeap::new();
+        for replica in self.iter() {
+            let sizes = replica.namespace_histories();
+            largest.extend(sizes.map(|(namespace, bytes)| (bytes, replica.set(), namespace)));
+        }
+        while self.memory.namespace_history > budget - budget / EVICTION_SLACK_DIVISOR
+            && let Some((_, set, namespace)) = largest.pop()
+        {
+            let rest = self.update(set, |replica| replica.evict_namespace_history(namespace));
+            largest.extend(rest.flatten().map(|bytes| (bytes, set, namespace)));
+        }
+    }
+
     fn evict_down_to(&mut self, target: usize, part: WatchHistoryPart) {
         let candidate = |it: &Replica| Some(Reverse((it.oldest_watch_history(part)?, it.set())));
         let mut oldest: BinaryHeap<_> = self.iter().filter_map(candidate).collect();

@@ -3,6 +3,7 @@
 //! Method: a primary commits batches, and watches read its history.
 
 use tandem_protocol::collections::KeyEvent;
+use tandem_protocol::keyspace::{NamespaceId, NamespacePrefix};
 use tandem_protocol::message::{Rejection, Step};
 use tandem_protocol::system::{NotificationKind, is_notification, key_events_row};
 
@@ -77,6 +78,32 @@ fn a_flood_of_messages_evicts_only_messages() {
     assert_eq!(keys, Some(vec![("key".into(), "value".into())]));
     assert_eq!(read(&mut harness, watch(subscription.clone(), 1)), None);
     assert_eq!(read(&mut harness, watch(subscription, 295)).map(|it| it.len()), Some(5));
+}
+
+#[test]
+fn a_flood_in_one_namespace_evicts_no_message_of_another() {
+    let [loud, quiet, idle] = [1, 2, 3].map(|id| NamespacePrefix::new(NamespaceId([id; 6]), None));
+    let name = |namespace: NamespacePrefix| Bytes::from([namespace.as_bytes(), b"a"].concat());
+    let feed = |it: NamespacePrefix| NotificationKind::AllEvents.row_key(it.as_bytes());
+    let message = |to, bytes| Step::publish(name(to), vec![0; bytes].into());
+    let mut harness = watched_primary(40_000, feed(quiet));
+    commit(&mut harness, 1, standalone(Vec::new(), vec![message(quiet, 1)]));
+    commit(&mut harness, 2, Command::Put { key: name(quiet), value: "value".into() });
+    for op in 3..=300 {
+        let flood = match op % 2 {
+            0 => standalone(Vec::new(), vec![message(loud, 1_000)]),
+            _ => Command::Put { key: name(loud), value: vec![0; 1_000].into() },
+        };
+        commit(&mut harness, op, flood);
+    }
+    let published = (NotificationKind::Message.row_key(&name(quiet)), Bytes::from(vec![0]));
+    let changed = (name(quiet), Bytes::new());
+    assert_eq!(read(&mut harness, watch(feed(quiet), 0)), Some(vec![published, changed]));
+    let waiting = harness.request(watch(feed(idle), 0));
+    assert_eq!(harness.answer(waiting), None, "it has missed nothing");
+    assert_eq!(read(&mut harness, watch(feed(loud), 0)), None);
+    assert_eq!(read(&mut harness, watch(feed(loud), 280)).map(|it| it.len()), Some(20));
+    assert!(harness.worker.replicas.memory().namespace_history <= 5_000);
 }
 
 #[test]

@@ -293,14 +293,21 @@ fn watched_page(
             kind.includes(NotificationKind::KeyEvents) && has_prefix(key, name) && !is_system(key)
         }
     };
-    let mut page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
-    if kind == NotificationKind::AllEvents {
-        // A notification does not include the value of its key.
-        for change in page.events.iter_mut().filter(|event| !is_notification(&event.key)) {
-            change.value = change.value.take().map(|_| Value::new());
-        }
+    let Keyspace::Namespace(namespace) = Keyspace::of(name) else {
+        return state.watch_page(ctx, after, bytes_max, is_wanted).filter(has_no_marker);
+    };
+    let own = state.namespace_page(ctx, namespace, after, bytes_max, is_wanted);
+    let mut page = own.or_else(|| state.watch_page(ctx, after, bytes_max, is_wanted))?;
+    // A notification does not include the value of its key.
+    for change in page.events.iter_mut().filter(|event| !is_notification(&event.key)) {
+        change.value = change.value.take().map(|_| Value::new());
     }
-    page.events.iter().all(|it| it.key != NOTIFICATION_PREFIX).then_some(page)
+    Some(page).filter(has_no_marker)
+}
+
+/// Whether no notification was evicted from the ops of `page`.
+fn has_no_marker(page: &WatchPage) -> bool {
+    page.events.iter().all(|it| it.key != NOTIFICATION_PREFIX)
 }
 
 /// Asks a follower to keep a history for as long as this primary does.

@@ -8,11 +8,13 @@
 
 mod arrivals;
 mod hold;
+mod namespaces;
 mod prefixes;
 mod transactions;
 
 use std::rc::Rc;
 
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
@@ -22,11 +24,12 @@ use tandem_protocol::types::{Epoch, Expiry, Key, KeyChange, LinkId, Op, Replicat
 
 use self::arrivals::{EntryArrivals, SendTimeEstimator};
 use self::hold::CommitHolds;
+use self::namespaces::NamespaceHistories;
 pub use self::prefixes::WatchInterest;
 use self::prefixes::WatchedPrefixes;
 use super::ReplicaState;
 use super::log::entry_bytes;
-use super::watch_history::{CHANGE_BYTES, WatchHistory, WatchHistoryEntry};
+use super::watch_history::{CHANGE_BYTES, WatchHistory, WatchHistoryEntry, WatchHistoryPage};
 use crate::replica::ReplicaContext;
 
 /// How long a history is kept after the last watch request.
@@ -41,6 +44,7 @@ const BLOCKS_MIN: usize = 32;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct WatchState {
     history: WatchHistory,
+    pub namespaces: NamespaceHistories,
     /// Backfilled changes that do not connect to `history` yet.
     backfill: Option<WatchHistory>,
     /// The latest page of a backfill. It waits for the `Prepare` that follows it, which shows when
@@ -90,9 +94,17 @@ pub struct WatchPage {
     pub through: Op,
 }
 
+fn block_bytes(budget: usize, ctx: &ReplicaContext<'_>) -> usize {
+    let share = budget / ctx.view.sets.len().max(1);
+    BLOCK_BYTES_MAX.min(share / BLOCKS_MIN)
+}
+
 fn empty_history(after: Op, ctx: &ReplicaContext<'_>) -> WatchHistory {
-    let share = ctx.limits.watch_history_bytes_max / ctx.view.sets.len().max(1);
-    WatchHistory::new(after, BLOCK_BYTES_MAX.min(share / BLOCKS_MIN))
+    WatchHistory::new(after, block_bytes(ctx.limits.watch_history_bytes_max, ctx))
+}
+
+fn empty_namespaces(after: Op, ctx: &ReplicaContext<'_>) -> NamespaceHistories {
+    NamespaceHistories::new(after, block_bytes(ctx.limits.namespace_history_bytes_max(), ctx))
 }
 
 impl ReplicaState {
@@ -112,6 +124,7 @@ impl ReplicaState {
             let mut history = empty_history(self.log.unchanged_since(), ctx);
             history.advance(self.log.committed());
             Box::new(WatchState {
+                namespaces: empty_namespaces(history.after(), ctx),
                 history,
                 backfill: None,
                 page: None,
@@ -162,7 +175,25 @@ impl ReplicaState {
         if after < history.after() && !planted(Mutant::WatchSkipsEvicted) {
             return None;
         }
-        let page = history.page(after, bytes_max, is_wanted);
+        Some(self.with_events(ctx, history.page(after, bytes_max, is_wanted)))
+    }
+
+    /// Like `watch_page`, from the separate history of `namespace`. It has no values of keys.
+    pub fn namespace_page(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        namespace: NamespacePrefix,
+        after: Op,
+        bytes_max: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> Option<WatchPage> {
+        let watch = self.watch.as_ref()?;
+        let last = watch.history.last();
+        let page = watch.namespaces.page(namespace, after, last, bytes_max, is_wanted)?;
+        Some(self.with_events(ctx, page))
+    }
+
+    fn with_events(&self, ctx: &ReplicaContext<'_>, page: WatchHistoryPage) -> WatchPage {
         let event =
             |WatchHistoryEntry { op, committed_at, key, value, expiry, lease, kind }| ChangeEvent {
                 kind,
@@ -175,10 +206,7 @@ impl ReplicaState {
                     .map(|(end, clock)| end.0.saturating_sub(clock.time.0)),
                 lease,
             };
-        Some(WatchPage {
-            events: page.changes.into_iter().map(event).collect(),
-            through: page.through,
-        })
+        WatchPage { events: page.changes.into_iter().map(event).collect(), through: page.through }
     }
 }
 
@@ -239,15 +267,17 @@ impl WatchState {
         let Some(committed_at) = self.arrivals.on_commit(entry, ctx.now) else {
             // The history starts again after this entry, until a backfill supplies it.
             let older = std::mem::replace(&mut self.history, empty_history(entry.op, ctx));
+            self.namespaces = empty_namespaces(entry.op, ctx);
             if older.after() < older.last() {
                 self.backfill = Some(older);
             }
             return;
         };
-        for change in entry.changes().filter(|it| !entry.is_no_op() && !is_index(it.key)) {
+        let changes = entry.changes().filter(|it| !entry.is_no_op() && !is_index(it.key));
+        for change in changes.chain(entry.notifications()) {
             self.history.push(entry.op, committed_at, change);
+            self.namespaces.push(entry.op, committed_at, change);
         }
-        entry.notifications().for_each(|it| self.history.push(entry.op, committed_at, it));
         self.history.advance(entry.op);
         ctx.counters.watch_bytes += (CHANGE_BYTES + entry_bytes(entry)) as u64;
     }
