@@ -62,10 +62,12 @@ pub struct Args {
     /// Accept only TLS connections, and present the certificate chain in this PEM file
     /// [default: no TLS]
     #[arg(long, value_name = "FILE", requires = "resp_tls_key", help_heading = HEADING)]
+    #[arg(env = "TANDEM_RESP_TLS_CERT")]
     resp_tls_cert: Option<PathBuf>,
 
     /// PEM file with the private key of --resp-tls-cert [default: no TLS]
     #[arg(long, value_name = "FILE", requires = "resp_tls_cert", help_heading = HEADING)]
+    #[arg(env = "TANDEM_RESP_TLS_KEY")]
     resp_tls_key: Option<PathBuf>,
 
     /// Require Redis clients to present a certificate from a CA in this PEM file [default: none

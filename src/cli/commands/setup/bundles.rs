@@ -199,7 +199,8 @@ impl Bundle {
             defaults: format!(
                 "TANDEM_RESP={any}:{REDIS_PORT}\nTANDEM_RESP_SENTINEL={any}:{SENTINEL_PORT}\n\
                  TANDEM_RESP_PASSWORD_FILE={CLIENT}.password\n\
-                 OPTIONS=\"--resp-tls-cert {CLIENT}.tls.pem --resp-tls-key {CLIENT}.tls.key\"\n"
+                 TANDEM_RESP_TLS_CERT={CLIENT}.tls.pem\nTANDEM_RESP_TLS_KEY={CLIENT}.tls.key\n\
+                 OPTIONS=\n"
             ),
         };
         self.put_client(config, SIDECAR_DIRECTORY, (IdentityRole::Client, CLIENT), &settings)?;

@@ -157,6 +157,12 @@ impl LocalTask for SetupTask {
             config.certs().display()
         ))?;
         if !matches!(self.change, FileChange::Create(_)) {
+            if self.adds_sidecars {
+                output::line(format_args!(
+                    "If the cluster is running, first admit the sidecars' client with `tandem \
+                     admin config apply`."
+                ))?;
+            }
             output::line(format_args!(
                 "Run the new bundle on every host, also on those that run already."
             ))?;
