@@ -21,6 +21,7 @@ mod summary;
 mod validation;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -37,6 +38,7 @@ use self::selection::{RestoreSelection, describe_prefix};
 use self::writer::{RestoreWriter, SharedRestoreState};
 use crate::omissions::OmittedKeys;
 use crate::recovery_point::RecoveryPoint;
+use crate::text::counted;
 use crate::verify::verify_backup;
 use crate::{BackupContext, BackupError, Stage, in_parallel, threads, threads_under_load};
 
@@ -115,13 +117,16 @@ impl<'a> Restore<'a> {
         if let Some(refusal) = restore.refusal().filter(|_| !options.dry_run) {
             return Err(refusal);
         }
-        for saved in missing {
-            let name = &saved.namespace.name;
-            if options.dry_run {
-                frontend.warn(&format!(
-                    "the namespace {name} would be created; its keys are not counted"
-                ));
-            } else {
+        if options.dry_run {
+            let keyspaces = missing.iter().map(|saved| Keyspace::Namespace(saved.prefix));
+            let counts = restore.count_keys(&Vec::from_iter(keyspaces))?;
+            for (saved, count) in missing.iter().zip(counts) {
+                let (name, keys) = (&saved.namespace.name, counted(count, "key"));
+                frontend.warn(&format!("the namespace {name} would be created, with {keys}"));
+            }
+        } else {
+            for saved in missing {
+                let name = &saved.namespace.name;
                 let created = Keyspace::Namespace(create(&saved)?);
                 restore.point.keyspaces.0.insert(Keyspace::Namespace(saved.prefix), created);
                 frontend.warn(&format!("created the namespace {name}"));
@@ -129,6 +134,23 @@ impl<'a> Restore<'a> {
         }
         restore.keys = validation::check(context, &session, &restore.selection())?;
         Ok(restore)
+    }
+
+    /// The number of keys in each of the backup's `keyspaces`, which have no target yet.
+    fn count_keys(&mut self, keyspaces: &[Keyspace]) -> Result<Vec<u64>, BackupError> {
+        let mut counts = BTreeMap::from_iter(keyspaces.iter().map(|&keyspace| (keyspace, 0)));
+        let unchanged = keyspaces.iter().map(|&keyspace| (keyspace, keyspace)).collect();
+        let targets = std::mem::replace(&mut self.point.keyspaces.0, unchanged);
+        let selection = self.selection();
+        for file in self.point.manifest.sets.iter().filter(|_| !keyspaces.is_empty()) {
+            for part in selection.index_parts(file) {
+                for key in part?.into_entries().keys() {
+                    *counts.entry(Keyspace::of(key)).or_default() += 1;
+                }
+            }
+        }
+        self.point.keyspaces.0 = targets;
+        Ok(keyspaces.iter().map(|keyspace| counts[keyspace]).collect())
     }
 
     /// Why the cluster's keys forbid this restore. A dry run continues, to show what overwriting

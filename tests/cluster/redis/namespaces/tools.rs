@@ -131,7 +131,12 @@ fn a_backup_restores_all_namespaces_with_their_passwords_but_no_deleted_one() {
     cluster.run_ok("ops", &["admin", "verify-backup", backup]);
 
     let (target, restored) = start_sidecar(3, &[]);
-    target.run_ok("ops", &["admin", "restore", backup, "--dry-run"]);
+    let planned = target.run("ops", &["admin", "restore", backup, "--dry-run"]).assert_code(0);
+    let [shop, blog] = ["shop", "blog"].map(|name| {
+        let (_, rest) = planned.stderr.split_once(&format!("{name} would be created, with "))?;
+        rest.split(' ').next()?.parse::<u32>().ok()
+    });
+    assert!(shop > Some(1) && shop == blog, "{planned:?}");
     assert!(admin(&target, "namespace list").starts_with("no namespaces"));
     target.run_ok("ops", &["admin", "restore", backup]);
     assert_eq!(connect(&restored).each_mut().map(content), sources.each_mut().map(content));
