@@ -8,6 +8,7 @@ use tandem_protocol::message::KeyMetadata;
 
 use super::key_details;
 use super::parsed::AtomicCommand;
+use crate::commands::databases::DatabaseProcedure;
 use crate::commands::errors::unexpected_result;
 use crate::commands::procedure::{Interrupted, ProcedureResult, StepExecutor, reply_of};
 use crate::resp::number::{float, sum};
@@ -17,6 +18,14 @@ use crate::resp::reply::RespReply;
 const COPY_CHUNK_BYTES: u32 = 4 << 20;
 
 impl AtomicCommand {
+    /// Whether it stores only what it deletes elsewhere.
+    pub fn only_renames(&self) -> bool {
+        matches!(
+            self,
+            AtomicCommand::Rename { .. } | AtomicCommand::Database(DatabaseProcedure::Move { .. })
+        )
+    }
+
     pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
         reply_of(self.evaluate(keys))
     }

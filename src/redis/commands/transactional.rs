@@ -66,6 +66,10 @@ pub trait EvaluatedKeys: Any + Send {
     /// Starts another transaction that shares the commit.
     fn start_transaction(&mut self);
 
+    /// Lets a full server or namespace accept the writes (rule 16). An executor ignores this: its
+    /// primary declines them, and the sidecar runs the commands.
+    fn allow_reserve(&mut self) {}
+
     fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort>;
 
     fn run_step(&mut self, step: Step) -> Result<StepResult, Abort> {

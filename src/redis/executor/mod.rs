@@ -26,7 +26,9 @@ use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::cache::{CachedScriptOrigin, ScriptCache};
-use crate::commands::scripts::compile::{CompiledScript, compile, compile_library};
+use crate::commands::scripts::compile::{
+    CompiledScript, DeclaredWriteMode, compile, compile_library,
+};
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::time::with_frozen_time;
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
@@ -122,6 +124,7 @@ impl ScriptExecutor {
                     keys,
                     arguments,
                     is_read_only,
+                    writes: DeclaredWriteMode::Possible,
                     scope: CommandScope { database, user: user.clone() },
                     kill_flag: Default::default(),
                 };

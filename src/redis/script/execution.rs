@@ -8,6 +8,7 @@ use crate::commands::databases::{
 };
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::ScriptInvocation;
+use crate::commands::scripts::compile::DeclaredWriteMode;
 use crate::commands::time::{time_reply, wall_micros};
 use crate::commands::transactional::{Abort, Evaluation, SidecarQuery};
 use crate::commands::{CommandFlag, find, unsupported};
@@ -19,6 +20,8 @@ pub struct ScriptState {
     pub version: RespVersion,
     pub random: ScriptRandom,
     is_read_only: bool,
+    /// The script has no flags, and has not called a write command yet.
+    awaits_first_write: bool,
     /// `SELECT` changes it for the rest of the script.
     scope: CommandScope,
     /// The result of `TIME`, which stands still during a script, as in Redis.
@@ -26,12 +29,16 @@ pub struct ScriptState {
 }
 
 impl ScriptState {
-    pub fn new(script: &ScriptInvocation, evaluation: Evaluation) -> ScriptState {
+    pub fn new(script: &ScriptInvocation, mut evaluation: Evaluation) -> ScriptState {
+        if script.writes == DeclaredWriteMode::EvenIfFull {
+            evaluation.keys.allow_reserve();
+        }
         ScriptState {
             evaluation,
             version: RespVersion::Resp2,
             random: ScriptRandom::default(),
             is_read_only: script.is_read_only,
+            awaits_first_write: script.writes == DeclaredWriteMode::Undeclared,
             scope: script.scope.clone(),
             unix_microseconds: wall_micros(),
         }
@@ -73,7 +80,7 @@ impl ScriptState {
         }
     }
 
-    fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
+    fn parse(&mut self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         let Some(command) = find(&args[0]) else {
             // The reply to a command of an unsupported data type names the cause.
             let unknown = || RespReply::error("ERR Unknown command called from script");
@@ -89,6 +96,14 @@ impl ScriptState {
             return Err(RespReply::error(
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
+        }
+        // As in Redis, the first write decides whether a script may run when the memory is full.
+        if command.is_write
+            && std::mem::take(&mut self.awaits_first_write)
+            && (command.has(CommandFlag::RemovesElements)
+                || command.has(CommandFlag::MovesElements))
+        {
+            self.evaluation.keys.allow_reserve();
         }
         if command.has(CommandFlag::ReadsClock) {
             return Ok(ParsedCommand::Reply(time_reply(self.unix_microseconds)));

@@ -9,7 +9,7 @@ use tandem_protocol::message::{Step, StepResult};
 use super::sandbox;
 use crate::commands::errors::unexpected_result;
 use crate::commands::scripts::ScriptInvocation;
-use crate::commands::scripts::compile::compile_library;
+use crate::commands::scripts::compile::{DeclaredWriteMode, compile_library};
 use crate::commands::scripts::library::{Function, Library, library_name};
 use crate::commands::scripts::limits::ScriptLimits;
 use crate::commands::scripts::share::ScriptShare;
@@ -55,6 +55,7 @@ pub fn load_library(code: &Bytes, share: &ScriptShare) -> Result<Library, RespRe
         keys,
         arguments,
         is_read_only: true,
+        writes: DeclaredWriteMode::Forbidden,
         scope,
         kill_flag,
     };

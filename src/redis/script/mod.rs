@@ -53,6 +53,10 @@ pub fn evaluate(
                 evaluation.run_procedure(|keys| reply_of(procedure.run(keys, load_library)));
             (result, evaluation)
         }
+        ParsedCommand::Atomic(procedure) if procedure.only_renames() => {
+            evaluation.keys.allow_reserve();
+            (evaluation.apply(command, database), evaluation)
+        }
         command => (evaluation.apply(command, database), evaluation),
     }
 }

@@ -82,6 +82,8 @@ pub struct BufferedTransaction {
     command: u64,
     /// A write exceeded a size limit and is missing, so the other writes must not be committed.
     is_oversized: bool,
+    /// Its writes may use the reserve of a full server or namespace (rule 16).
+    may_use_reserve: bool,
     /// The number of the current one among the transactions that share this commit (rule 58).
     merged: u32,
 }
@@ -137,6 +139,7 @@ impl Engine<'_> {
             memory: TransactionMemory::new(self),
             command: 0,
             is_oversized: false,
+            may_use_reserve: false,
             merged: 0,
         }
     }
@@ -450,7 +453,8 @@ impl BufferedTransaction {
     /// The form of `batch` that a full server accepts, if the transaction takes elements from a
     /// queue (rule 16). A producer must not pass with the consumers whose commit it shares.
     fn as_draining(&self, batch: &Batch) -> Option<Batch> {
-        if self.merged > 0 || !self.keys.values().any(|key| key.events.has_taken_elements) {
+        let is_consumer = || self.keys.values().any(|key| key.events.has_taken_elements);
+        if self.merged > 0 || !(self.may_use_reserve || is_consumer()) {
             return None;
         }
         let stored =

@@ -71,6 +71,11 @@ impl BufferedTransaction {
         self.merged += 1;
     }
 
+    /// Lets a full server or namespace accept the commit, like that of a consumer (rule 16).
+    pub fn allow_reserve(&mut self) {
+        self.may_use_reserve = true;
+    }
+
     /// Makes the commit fail as a whole, because a write has exceeded a size limit.
     pub fn exceed_size_limit(&mut self) {
         self.is_oversized = true;

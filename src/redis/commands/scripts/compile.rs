@@ -51,6 +51,8 @@ pub enum DeclaredWriteMode {
     /// The script has no such line.
     Undeclared,
     Possible,
+    /// The flag `allow-oom`.
+    EvenIfFull,
     Forbidden,
 }
 
@@ -106,6 +108,9 @@ fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
         for flag in flags.split(|it| *it == b',').filter(|_| !flags.is_empty()) {
             match flag {
                 b"no-writes" => writes = DeclaredWriteMode::Forbidden,
+                b"allow-oom" if writes == DeclaredWriteMode::Possible => {
+                    writes = DeclaredWriteMode::EvenIfFull;
+                }
                 b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => return refuse("Unexpected flag in script shebang: ", flag, ""),
             }

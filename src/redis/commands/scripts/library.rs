@@ -38,9 +38,13 @@ pub struct Function {
 
 impl Function {
     pub fn writes(&self) -> DeclaredWriteMode {
-        match self.flags.iter().any(|flag| flag == "no-writes") {
-            true => DeclaredWriteMode::Forbidden,
-            false => DeclaredWriteMode::Possible,
+        let has = |name: &str| self.flags.iter().any(|flag| flag == name);
+        if has("no-writes") {
+            DeclaredWriteMode::Forbidden
+        } else if has("allow-oom") {
+            DeclaredWriteMode::EvenIfFull
+        } else {
+            DeclaredWriteMode::Possible
         }
     }
 }

@@ -94,6 +94,7 @@ pub struct ScriptInvocation {
     pub keys: Vec<Bytes>,
     pub arguments: Vec<Bytes>,
     pub is_read_only: bool,
+    pub writes: DeclaredWriteMode,
     pub scope: CommandScope,
     pub kill_flag: KillFlag,
 }
@@ -213,7 +214,8 @@ fn invocation(
         return Err(RespReply::error("ERR Number of keys can't be greater than number of args"));
     };
     let (writes, program, function) = find()?;
-    if is_read_only && writes == DeclaredWriteMode::Possible {
+    if is_read_only && matches!(writes, DeclaredWriteMode::Possible | DeclaredWriteMode::EvenIfFull)
+    {
         let message = "ERR Can not execute a script with write flag using *_ro command.";
         return Err(RespReply::error(message));
     }
@@ -227,6 +229,7 @@ fn invocation(
         keys,
         arguments,
         is_read_only,
+        writes,
         scope,
         kill_flag,
     }))

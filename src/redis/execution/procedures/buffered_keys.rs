@@ -313,6 +313,10 @@ impl EvaluatedKeys for BufferedKeys {
         self.transaction.iter_mut().for_each(|transaction| transaction.start_merged());
     }
 
+    fn allow_reserve(&mut self) {
+        self.transaction.iter_mut().for_each(|transaction| transaction.allow_reserve());
+    }
+
     fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort> {
         let transaction = self.transaction()?;
         let unread = steps.iter().filter(|step| transaction.lacks_key(step));

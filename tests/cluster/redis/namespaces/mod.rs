@@ -79,6 +79,8 @@ fn a_password_selects_a_namespace_whatever_the_sidecars_options() {
         "ERR a transaction",
     );
     assert_eq!(redis.ask(&["AUTH", "shop", &shop]), ok());
+    // As in Redis, a failed login keeps the earlier one.
+    assert_error(&redis.ask(&["AUTH", "blog", &shop]), "WRONGPASS");
     assert_eq!(
         redis.pipeline(&["GET who", "SET who shop", "ACL WHOAMI"]),
         [Null, ok(), text("shop")]
@@ -217,6 +219,17 @@ fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
     assert_eq!(redis.ask_line("BLMOVE waiting active LEFT RIGHT 1"), text("1"));
     let consume = "local job = redis.call('lpop', KEYS[1]); return redis.call('set', 'done', job)";
     assert_eq!(redis.ask(&["EVAL", consume, "1", "waiting"]), ok());
+    assert_eq!(redis.pipeline(&["RENAME done renamed", "MOVE renamed 1"]), [ok(), Integer(1)]);
+    for (flags, first, is_accepted) in [
+        ("", "del", true),
+        ("", "incr", false),
+        ("#!lua\n", "del", false),
+        ("#!lua flags=allow-oom\n", "incr", true),
+    ] {
+        let code = format!("{flags}redis.call('{first}', 'n'); return redis.call('set', 'a', 1)");
+        let reply = redis.ask(&["EVAL", &code, "1", "a"]);
+        assert_eq!(reply == ok(), is_accepted, "{code}: {reply:?}");
+    }
     assert_eq!(redis.ask_line("CONFIG SET maxmemory 1048576"), ok());
     assert_eq!(redis.ask(&["FLUSHDB"]), ok());
     redis.until_ok("SET more x");
