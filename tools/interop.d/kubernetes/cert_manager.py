@@ -21,7 +21,10 @@ def issue(api, namespace, directory, renew=False):
             continue
         ca = issuers[namespace, spec["issuerRef"]["name"]]["spec"].get("ca", {"secretName": name})["secretName"]
         options = ["-addext", f"basicConstraints=critical,CA:{str(spec.get('isCA', False)).upper()}"]
-        if ca != name:
+        if ca == name:
+            # As in cert-manager. Python 3.13 refuses a CA without this extension.
+            options += ["-addext", "keyUsage=critical,keyCertSign"]
+        else:
             names = [f"URI:{it}" for it in spec.get("uris", [])] + [f"DNS:{it}" for it in spec["dnsNames"]]
             usages = [EXTENDED_USAGES[it] for it in spec["usages"] if it in EXTENDED_USAGES]
             options += ["-CA", directory / f"{ca}.crt", "-CAkey", directory / f"{ca}.key"]
