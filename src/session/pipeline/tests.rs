@@ -120,7 +120,7 @@ fn a_connection_shares_only_commits_in_key_sets_that_it_uses() {
 }
 
 #[test]
-fn connections_that_write_random_keys_end_up_in_one_group() {
+fn connections_that_write_random_keys_share_a_group_from_the_start() {
     let mut histories = vec![RecentKeySets::default(); 50];
     let mut groups = Vec::new();
     for round in 0..100 {
@@ -146,5 +146,17 @@ fn connections_that_write_random_keys_end_up_in_one_group() {
             histories[connection.0 as usize] = pipeline.into_recent_sets();
         }
     }
-    assert!(groups[50..].iter().sum::<usize>() <= 52, "{groups:?}");
+    assert!(groups.iter().sum::<usize>() <= 104, "{groups:?}");
+}
+
+#[test]
+fn a_new_connection_with_a_few_fixed_keys_depends_on_no_other_key_set() {
+    for (sets, commands, is_independent) in [(7, 7, true), (10, 10, false), (10, 21, true)] {
+        let mut recent = RecentKeySets::default();
+        for set in (0..sets).cycle().take(commands) {
+            recent.advance(64);
+            recent.insert(KeySet(set));
+        }
+        assert_eq!(!recent.contains(KeySet(63)), is_independent, "{commands} in {sets} key sets");
+    }
 }
