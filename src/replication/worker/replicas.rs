@@ -1,7 +1,7 @@
 //! The replicas of one worker, and the total of the memory that they use.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 
 use tandem_protocol::placement;
 use tandem_protocol::time::Time;
@@ -113,21 +113,28 @@ impl WorkerReplicas {
         self.evict_down_to(target, WatchHistoryPart::Everything);
     }
 
-    /// Evicts from the largest histories of namespaces until all fit into `budget` (rule 85).
+    /// Evicts from the namespaces with the largest histories until all fit into `budget` (rule 85).
     pub fn evict_namespace_histories(&mut self, budget: usize) {
         if self.memory.namespace_history <= budget {
             return;
         }
-        let mut largest = BinaryHeap::new();
+        // A sharded namespace has a history in each key set.
+        let mut histories = BTreeMap::<_, BinaryHeap<(usize, KeySet)>>::new();
         for replica in self.iter() {
-            let sizes = replica.namespace_histories();
-            largest.extend(sizes.map(|(namespace, bytes)| (bytes, replica.set(), namespace)));
+            for (namespace, bytes) in replica.namespace_histories() {
+                histories.entry(namespace).or_default().push((bytes, replica.set()));
+            }
         }
+        let total = |sets: &BinaryHeap<(usize, KeySet)>| sets.iter().map(|it| it.0).sum::<usize>();
+        let mut largest = BinaryHeap::from_iter(histories.iter().map(|(&id, it)| (total(it), id)));
         while self.memory.namespace_history > budget - budget / EVICTION_SLACK_DIVISOR
-            && let Some((_, set, namespace)) = largest.pop()
+            && let Some((total, namespace)) = largest.pop()
         {
-            let rest = self.update(set, |replica| replica.evict_namespace_history(namespace));
-            largest.extend(rest.flatten().map(|bytes| (bytes, set, namespace)));
+            let Some(sets) = histories.get_mut(&namespace) else { continue };
+            let Some((bytes, set)) = sets.pop() else { continue };
+            let rest = self.update(set, |it| it.evict_namespace_history(namespace)).flatten();
+            sets.extend(rest.map(|bytes| (bytes, set)));
+            largest.push((total - bytes + rest.unwrap_or(0), namespace));
         }
     }
 

@@ -1,7 +1,7 @@
 //! The latest notifications of each namespace, kept apart from the key set's history (rule 85).
 //!
-//! The history evicts its oldest changes, whoever wrote them. Here, the largest namespace is evicted
-//! first, so that its burst cannot disconnect the subscribers of another one.
+//! The history evicts its oldest changes, whoever wrote them. Here, the largest namespace is
+//! evicted first, so that its burst cannot disconnect the subscribers of another one.
 //!
 //! Invariant: a namespace without an entry has had no change after `start`.
 
