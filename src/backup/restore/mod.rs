@@ -82,6 +82,8 @@ pub struct Restore<'a> {
     target: TargetClusterState,
     /// The number of keys to restore.
     pub keys: u64,
+    /// In a dry run, the keys of the namespaces that would be created.
+    uncreated: KeyAndByteCount,
 }
 
 impl<'a> Restore<'a> {
@@ -113,7 +115,16 @@ impl<'a> Restore<'a> {
                 target = TargetClusterState { holds_keys: true, occupied: Some(Key::new()) };
             }
         }
-        let mut restore = Restore { context, options, point, prefixes, omitted, target, keys: 0 };
+        let mut restore = Restore {
+            context,
+            options,
+            point,
+            prefixes,
+            omitted,
+            target,
+            keys: 0,
+            uncreated: KeyAndByteCount::default(),
+        };
         if let Some(refusal) = restore.refusal().filter(|_| !options.dry_run) {
             return Err(refusal);
         }
@@ -141,15 +152,17 @@ impl<'a> Restore<'a> {
         let mut counts = BTreeMap::from_iter(keyspaces.iter().map(|&keyspace| (keyspace, 0)));
         let unchanged = keyspaces.iter().map(|&keyspace| (keyspace, keyspace)).collect();
         let targets = std::mem::replace(&mut self.point.keyspaces.0, unchanged);
-        let selection = self.selection();
+        let (selection, mut total) = (self.selection(), KeyAndByteCount::default());
         for file in self.point.manifest.sets.iter().filter(|_| !keyspaces.is_empty()) {
             for part in selection.index_parts(file) {
-                for key in part?.into_entries().keys() {
+                for (key, version) in &part?.into_entries() {
                     *counts.entry(Keyspace::of(key)).or_default() += 1;
+                    total.keys += 1;
+                    total.bytes += (key.len() + version.value_bytes) as u64;
                 }
             }
         }
-        self.point.keyspaces.0 = targets;
+        (self.point.keyspaces.0, self.uncreated) = (targets, total);
         Ok(keyspaces.iter().map(|keyspace| counts[keyspace]).collect())
     }
 
@@ -198,7 +211,7 @@ impl<'a> Restore<'a> {
             signals,
             failure: Mutex::default(),
             failed: AtomicBool::new(false),
-            summary: Mutex::default(),
+            summary: Mutex::new(RestoreSummary { created: self.uncreated, ..Default::default() }),
         };
         let selection = &self.selection();
         let progress = &context.frontend.start(Stage::Restore, Some(point.manifest.bytes()));
