@@ -15,7 +15,7 @@ use nix::libc;
 use rustix::process::{Resource, Rlimit, setrlimit};
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
 use tandem_os::clock;
-use tandem_protocol::message::{FromExecutor, ToExecutor};
+use tandem_protocol::message::ToExecutor;
 use tandem_protocol::wire::executor::{self, Started};
 use tandem_redis::ScriptExecutor;
 
@@ -102,7 +102,7 @@ fn serve() -> io::Result<()> {
     let socket = || shared.lock().unwrap_or_else(PoisonError::into_inner);
     let mut executor = ScriptExecutor::default();
     loop {
-        let ToExecutor::Run(program) = socket().receive()? else {
+        let ToExecutor::Run(start) = socket().receive()? else {
             return Err(io::ErrorKind::InvalidData.into());
         };
         let shared = shared.clone();
@@ -113,8 +113,8 @@ fn serve() -> io::Result<()> {
                 Ok(ToExecutor::Cancel | ToExecutor::Run(_)) | Err(_) => None,
             }
         });
-        let result = executor.run(&program, link);
-        socket().send(&FromExecutor::Ended(result))?;
+        let end = executor.run(start, link);
+        socket().send(&end)?;
     }
 }
 

@@ -141,6 +141,32 @@ impl WorkingCopy {
         self.header.clone()
     }
 
+    /// A copy for the next operation.
+    pub fn continued(&self) -> WorkingCopy {
+        let mut copy = self.clone();
+        copy.pages.start_operation();
+        copy
+    }
+
+    pub fn exists(&self, kind: ValueKind) -> bool {
+        self.header.roots.first().is_some_and(|root| root.len() > 0)
+            || kind == ValueKind::Stream && !self.header.metadata.is_empty()
+    }
+
+    /// Ends an operation without encoding anything. The change has an empty header and no pages.
+    pub fn defer_change(&mut self, kind: ValueKind) -> CollectionChange {
+        self.draws = RankDraws::default();
+        self.pages.end_operation();
+        CollectionChange {
+            header: Some((kind, Bytes::new())),
+            id: CollectionId::default(),
+            pages: Vec::new(),
+            detached: Vec::new(),
+            replay: self.header.replay.take(),
+            further_event: self.header.further_event.take(),
+        }
+    }
+
     /// Returns to `checkpoint`, or without one to the header that is `stored`.
     pub fn undo_part(
         &mut self,
@@ -166,13 +192,12 @@ impl WorkingCopy {
     }
 
     pub fn into_change(self, kind: ValueKind) -> CollectionChange {
+        let exists = self.exists(kind);
         let WorkingHeader { metadata, mut roots, replay, further_event, .. } = self.header;
         let mut changed = self.pages.finish();
         while roots.last().is_some_and(|root| root.len() == 0) {
             roots.pop();
         }
-        let exists = roots.first().is_some_and(|root| root.len() > 0)
-            || kind == ValueKind::Stream && !metadata.is_empty();
         let header =
             CollectionHeader { id: changed.id, next_page: changed.next_page, metadata, roots };
         if !exists {

@@ -14,11 +14,13 @@ mod tests;
 
 use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::collection::{Collection, Executed, ExecutionContext, Stop, WorkingCopy};
 use crate::header::ValueKind;
+use crate::open::OpenCollection;
 use crate::operation::{Operation, OperationAccess, OperationReply};
 use crate::part::{Part, PartStart};
 
@@ -32,6 +34,11 @@ pub struct Execution<'o> {
     next_part: Option<PartStart>,
     /// The merged replies of the parts so far.
     reply: Option<OperationReply>,
+    /// The collection on which the operation has started, if that was open.
+    origin: Option<Arc<OpenCollection>>,
+    /// The changes may stay in an `OpenCollection`.
+    may_stay_open: bool,
+    open: Option<OpenCollection>,
 }
 
 /// A budget of work. One unit is reading an entry of a range, which takes about 0.1 µs.
@@ -79,7 +86,37 @@ impl<'o> Execution<'o> {
             copy: WorkingCopy::open(stored)?,
             next_part: Some(PartStart::default()),
             reply: None,
+            origin: None,
+            may_stay_open: false,
+            open: None,
         })
+    }
+
+    /// Prepares an operation on an open collection. A change that it returns includes the earlier
+    /// ones.
+    ///
+    /// # Errors
+    /// The collection has another type.
+    pub fn start_on(
+        operation: Cow<'o, Operation>,
+        origin: Arc<OpenCollection>,
+    ) -> Result<Execution<'o>, Stop> {
+        if operation.kind().is_some_and(|kind| kind != origin.kind) {
+            return Err(Stop::WrongKind(origin.kind));
+        }
+        let absent = Execution::start(operation, None)?;
+        Ok(Execution { copy: origin.copy.continued(), origin: Some(origin), ..absent })
+    }
+
+    /// Lets a small change stay unencoded. The result then has a change with an empty header, and
+    /// `take_open` has the collection.
+    pub fn allow_open(&mut self) {
+        // The steps on a paged string read its header.
+        self.may_stay_open = self.operation.kind() != Some(ValueKind::PagedString);
+    }
+
+    pub fn take_open(&mut self) -> Option<OpenCollection> {
+        self.open.take()
     }
 
     #[must_use]
@@ -103,16 +140,28 @@ impl<'o> Execution<'o> {
                 return Ok(None);
             }
         }
-        if !self.copy.pages.encode_some(context.limits.field_bytes_max, slice) {
-            return Ok(None);
-        }
-        let reply = self.reply.take().expect("a finished execution is not resumed");
+        let field_bytes_max = context.limits.field_bytes_max;
         let read_entries = self.copy.pages.read_entries();
         let kind = self.operation.kind().filter(|_| self.copy.pages.is_changed());
         debug_assert!(kind.is_none() || self.operation.access() != OperationAccess::Read);
-        let change = kind.map(|kind| std::mem::take(&mut self.copy).into_change(kind));
-        let change = change
-            .filter(|it| self.stored.is_some() || it.header.is_some() || !it.detached.is_empty());
+        let change = if std::mem::take(&mut self.may_stay_open)
+            && let Some(kind) = kind
+            && self.copy.pages.is_small()
+            && self.copy.exists(kind)
+        {
+            let mut copy = std::mem::take(&mut self.copy);
+            let change = copy.defer_change(kind);
+            let changes = self.origin.take().map_or(0, |origin| origin.changes) + 1;
+            self.open = Some(OpenCollection { kind, copy, field_bytes_max, changes });
+            Some(change)
+        } else if self.copy.pages.encode_some(field_bytes_max, slice) {
+            let existed = self.stored.is_some() || self.origin.is_some();
+            let change = kind.map(|kind| std::mem::take(&mut self.copy).into_change(kind));
+            change.filter(|it| existed || it.header.is_some() || !it.detached.is_empty())
+        } else {
+            return Ok(None);
+        };
+        let reply = self.reply.take().expect("a finished execution is not resumed");
         Ok(Some(Executed { reply, change, read_entries }))
     }
 
@@ -132,6 +181,7 @@ impl<'o> Execution<'o> {
         let reply = match result {
             Ok(reply) => reply,
             Err(stop) => {
+                let roots = roots.or_else(|| Some(self.origin.as_ref()?.copy.checkpoint()));
                 let stored = self.stored.as_ref().map(|(kind, header)| (*kind, header));
                 self.copy.undo_part(roots, stored)?;
                 return Err(stop);

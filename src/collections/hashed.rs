@@ -105,11 +105,44 @@ fn rank_of_hash(tree: &mut Tree<'_, '_>, hash: u64) -> Result<u64, Stop> {
 
 /// The key of an element's entry.
 pub(crate) fn key(element: &[u8]) -> Bytes {
-    [&xxh3_64(element).to_be_bytes()[..HASH_BYTES], element].concat().into()
+    [&hash(element).to_be_bytes(), element].concat().into()
 }
 
-pub(crate) fn keys<'e>(elements: impl IntoIterator<Item = &'e Bytes>) -> Vec<Bytes> {
-    elements.into_iter().map(|it| key(it)).collect()
+/// The keys of many elements, which share one buffer.
+pub(crate) fn keys<'e>(
+    elements: impl IntoIterator<Item = &'e Bytes, IntoIter: Clone>,
+) -> Vec<Bytes> {
+    let elements = elements.into_iter();
+    let lengths = elements.clone().map(|element| HASH_BYTES + element.len());
+    let mut buffer = Vec::with_capacity(lengths.clone().sum());
+    for element in elements {
+        buffer.extend_from_slice(&hash(element).to_be_bytes());
+        buffer.extend_from_slice(element);
+    }
+    let mut buffer = Bytes::from(buffer);
+    lengths.map(|length| buffer.split_to(length)).collect()
+}
+
+/// Sorts items stably into the order of the tree, unless they have at most `distinct_max` hashes.
+pub(crate) fn sort<T: Default>(
+    items: &mut Vec<T>,
+    element: impl Fn(&T) -> &Bytes,
+    distinct_max: usize,
+) {
+    if items.len() <= distinct_max {
+        return;
+    }
+    // The hash in the upper half, and the index in the lower.
+    let ranked = |(item, index)| u64::from(hash(element(item))) << 32 | index;
+    let mut order = Vec::from_iter(items.iter().zip(0_u64..).map(ranked));
+    order.sort_unstable();
+    if order.chunk_by(|one, next| one >> 32 == next >> 32).count() > distinct_max {
+        *items = order.iter().map(|&it| std::mem::take(&mut items[it as u32 as usize])).collect();
+    }
+}
+
+fn hash(element: &[u8]) -> u32 {
+    (xxh3_64(element) >> 32) as u32
 }
 
 /// The element in the key of an entry.
@@ -119,14 +152,17 @@ pub(crate) fn element(key: &Bytes) -> Result<Bytes, Stop> {
 
 /// Looks up many keys of any sorted tree, and requests their pages together.
 pub(crate) fn get_all(tree: &mut Tree<'_, '_>, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Stop> {
-    if keys.len() > 1 {
-        tree.prefetch(keys)?;
+    match keys.iter().map(|key| tree.get(key)).collect() {
+        Err(stop @ Stop::MissingPages(..)) => tree.prefetch(keys).and(Err(stop)),
+        found => found,
     }
-    keys.iter().map(|key| tree.get(key)).collect()
 }
 
 /// Removes many keys of any sorted tree, and returns how many existed.
 pub(crate) fn remove_all(tree: &mut Tree<'_, '_>, keys: &[Bytes]) -> Result<u64, Stop> {
+    if let [key] = keys {
+        return Ok(tree.remove(key)?.is_some().into());
+    }
     // Once a leaf is deleted, the search for an absent key can lead to a page that is not loaded.
     let found = keys.iter().zip(get_all(tree, keys)?).filter(|it| it.1.is_some());
     let present: BTreeSet<&Bytes> = found.map(|it| it.0).collect();

@@ -11,6 +11,12 @@ use crate::tree::node::{EncodedNode, PageNumber, Subtree, TreeNode};
 /// The most trees that a collection has.
 pub(crate) const TREES_MAX: usize = 8;
 
+#[cfg(feature = "counters")]
+thread_local! {
+    /// The number of headers that this thread has encoded.
+    pub static ENCODED_HEADERS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
 /// What the value of a row is. Append-only, because it is stored.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
@@ -145,6 +151,8 @@ impl CollectionHeader {
     }
 
     pub fn encode(&self) -> Bytes {
+        #[cfg(feature = "counters")]
+        ENCODED_HEADERS.set(ENCODED_HEADERS.get() + 1);
         let header = EncodedHeader {
             id: self.id,
             next_page: self.next_page,

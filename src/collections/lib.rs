@@ -24,6 +24,7 @@ pub mod list;
 mod memory;
 mod merge;
 pub mod number;
+mod open;
 mod operation;
 mod part;
 mod random;
@@ -44,8 +45,11 @@ pub use collection::{
 pub use event::{KeyEvent, KeyEventClass};
 pub use execution::{Execution, WorkSlice, execute};
 pub use hashed::ElementScan;
+#[cfg(feature = "counters")]
+pub use header::ENCODED_HEADERS;
 pub use header::{CollectionId, CollectionSummary, ValueKind};
 pub use memory::MemoryCollection;
+pub use open::OpenCollection;
 pub use operation::{EncodedOperation, EncodedReply, Operation, OperationAccess, OperationReply};
 pub use random::{REPEATED_ELEMENTS_MAX, RandomPick};
 pub use rehearsal::{

@@ -117,8 +117,9 @@ fn append(collection: &mut Collection<'_>, chunk: &RawChunk) -> Result<RawReply,
         return Ok(RawReply::Invalid);
     }
     collection.set_metadata(chunk.metadata.clone());
-    for (tree, entry) in entries {
-        collection.tree((*tree).into()).insert_at(u64::MAX, entry.clone())?;
+    for run in entries.chunk_by(|one, next| one.0 == next.0) {
+        let entries = run.iter().map(|(_, entry)| entry.clone());
+        collection.tree(run[0].0.into()).push_all(false, entries)?;
     }
     Ok(RawReply::Appended)
 }

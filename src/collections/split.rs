@@ -1,8 +1,10 @@
-//! Splits an operation that names many elements, so that each request has a bounded size.
+//! Prepares an operation that names many elements: sorts it for the tree, and splits it so that
+//! each request has a bounded size.
 
 use bytes::Bytes;
 
 use crate::hash::HashOperation;
+use crate::hashed::{self, SMALL_LEN_MAX};
 use crate::list::ListOperation;
 use crate::operation::Operation;
 use crate::raw::{RawChunk, RawOperation};
@@ -15,6 +17,24 @@ use crate::string::{StringEdit, StringOperation};
 const ELEMENT_OVERHEAD_BYTES: usize = 16;
 
 impl Operation {
+    /// The same operation with its elements in the order of their tree, so that it edits each page
+    /// once. The reply is the same. A small hash keeps its order of insertion.
+    #[must_use]
+    pub fn sorted(mut self) -> Operation {
+        let small = SMALL_LEN_MAX as usize;
+        match &mut self {
+            Operation::Set(SetOperation::Add(members) | SetOperation::Remove(members))
+            | Operation::Hash(HashOperation::Remove(members)) => {
+                hashed::sort(members, |member| member, small);
+            }
+            Operation::Hash(HashOperation::Set(pairs)) => {
+                hashed::sort(pairs, |(field, _)| field, small);
+            }
+            _ => {}
+        }
+        self
+    }
+
     /// Operations that together make the same change, each with about `bytes_max` bytes of
     /// elements, or with one element. Their replies differ from this operation's.
     #[must_use]

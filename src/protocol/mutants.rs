@@ -369,6 +369,14 @@ mutants! {
         "a script uses an undeclared key that a write intent has locked";
     ScriptIgnoresUncommitted "script-ignores-uncommitted"
         "a script reads an undeclared key from the store, although the window changes it";
+    QueuedStepsLost "queued-steps-lost"
+        "a script ends without sending the steps that its executor has queued";
+    PredictionUnchecked "prediction-unchecked"
+        "a script continues although a command whose reply it has discarded has failed";
+    CopyNotUpdated "copy-not-updated"
+        "an executor predicts results from a copy of a key that lacks its queued writes";
+    OpenPagesLost "open-pages-lost"
+        "a collection that several steps have changed is encoded without its pages";
     ScriptRetryUnlogged "script-retry-unlogged"
         "a script's retry that changes nothing is not logged, so the first attempt can still run";
     GroupSharesRecordSet "group-shares-record-set"
@@ -565,6 +573,15 @@ mod chosen {
         CHOSEN.set(mutant);
     }
 
+    /// Makes `work` run with this thread's mutant on another thread.
+    pub fn inheriting<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+        let mutant = CHOSEN.get();
+        move || {
+            plant(mutant);
+            work()
+        }
+    }
+
     /// Whether this thread's machines run with `mutant`.
     #[inline]
     #[must_use]
@@ -574,9 +591,13 @@ mod chosen {
 }
 
 #[cfg(feature = "mutants")]
-pub use chosen::plant;
-#[cfg(feature = "mutants")]
-pub use chosen::planted;
+pub use chosen::{inheriting, plant, planted};
+
+/// Changes nothing: this build has no mutants.
+#[cfg(not(feature = "mutants"))]
+pub fn inheriting<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
+    work
+}
 
 /// Always false: this build has no mutants.
 #[cfg(not(feature = "mutants"))]

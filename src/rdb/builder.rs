@@ -67,7 +67,7 @@ impl CollectionBuilder {
 
     fn flush(&mut self) -> Result<(), LocalCollectionError> {
         self.batch_bytes = 0;
-        match self.batch.take().map(|it| self.collection.execute(&it)).transpose()? {
+        match self.batch.take().map(|it| self.collection.execute(&it.sorted())).transpose()? {
             Some(OperationReply::Stream(StreamReply::Failed(failure))) => {
                 Err(LocalCollectionError::Stream(failure))
             }

@@ -119,6 +119,102 @@ fn pick(allows_repeats: bool) -> RandomPick {
     RandomPick { count: LEN / 2, allows_repeats, seed: 3 }
 }
 
+/// Runs the operations on one working copy for as long as it stays open, and each on its own.
+fn check_open(operations: impl Iterator<Item = Operation>) {
+    let mut expected = MemoryCollection::with_page_entries(4);
+    let (mut stored, mut open, mut deferred) = (expected.clone(), None::<Arc<OpenCollection>>, 0);
+    for (index, operation) in operations.enumerate() {
+        let started = match open.clone() {
+            Some(open) => Execution::start_on(Cow::Borrowed(&operation), open),
+            None => Execution::start(Cow::Borrowed(&operation), stored.stored()),
+        };
+        let (mut execution, mut loaded) = (started.expect("it is valid"), LoadedPages::default());
+        execution.allow_open();
+        let Executed { reply, change, .. } = loop {
+            match execution.resume(stored.context(&loaded), &mut WorkSlice::new(40)) {
+                Ok(Some(executed)) => break executed,
+                Ok(None) => {}
+                Err(Stop::MissingPages(_, numbers)) => {
+                    loaded.0.extend(numbers.into_iter().map(|it| (it, stored.pages[&it].clone())));
+                }
+                Err(stop) => panic!("{stop:?}"),
+            }
+        };
+        assert_eq!(Ok(reply), expected.execute(&operation), "operation {index}");
+        if let Some(change) = change {
+            open = execution.take_open().map(Arc::new);
+            deferred += u32::from(open.is_some());
+            if open.is_none() {
+                stored.apply(change);
+            }
+        }
+        if let Some(collection) = open.take_if(|_| index % 23 == 0) {
+            stored.apply(Arc::unwrap_or_clone(collection).close(&mut WorkSlice::new(1)));
+            assert!(contents(&mut stored) == contents(&mut expected), "operation {index}");
+            assert!(stored.has_exactly_its_pages(), "operation {index} leaks pages");
+        }
+    }
+    assert!(deferred > 200, "only {deferred} changes have stayed open");
+}
+
+#[test]
+fn an_open_collection_has_the_same_replies_and_elements() {
+    let draws = || (0..1_500_u64).map(|it| xxhash_rust::xxh3::xxh3_64(&it.to_le_bytes()) >> 8);
+    let some = |draw: u64| Vec::from_iter((0..1 + draw % 7).map(|it| element((draw + it) % 150)));
+    check_open(draws().map(|draw| {
+        let end = if draw % 2 == 0 { ListEnd::Left } else { ListEnd::Right };
+        Operation::List(match draw / 7 % 13 {
+            0..4 => ListOperation::push(end, some(draw)),
+            4..8 => ListOperation::Pop { end, count: 1 + draw % 3 },
+            8 => ListOperation::Trim { start: (draw % 9) as i64, stop: -2 },
+            9 => ListOperation::Remove { element: element(draw % 150), from: end, count: 2 },
+            // It fails after its first parts have removed elements.
+            10 => ListOperation::RemoveRuns(vec![ListRun { kept: 1, removed: 1 }; 2_000]),
+            11 => ListOperation::Set { index: (draw % 40) as i64, element: element(draw) },
+            _ => ListOperation::Range { start: 0, stop: -1 },
+        })
+    }));
+    check_open(draws().map(|draw| {
+        let score = |at| if draw % 11 == 0 && at == 5 { f64::NAN } else { (draw % 50) as f64 };
+        let scored =
+            (0..).zip(some(draw)).map(|(at, member)| ScoredMember { member, score: score(at) });
+        Operation::SortedSet(match draw / 7 % 2 {
+            0 => SortedSetOperation::Remove(some(draw)),
+            _ => SortedSetOperation::Add {
+                members: scored.collect(),
+                condition: ScoreCondition::default(),
+            },
+        })
+    }));
+}
+
+#[test]
+fn a_sorted_insert_has_the_same_effect_for_a_fraction_of_the_work() {
+    let names = || (0..20_000).map(|it| element(it % 19_000));
+    let small = (0..600).map(|it| (element(it % 9), element(it)));
+    for (operation, saving) in [
+        (Operation::Set(SetOperation::Add(names().collect())), 3),
+        (Operation::Hash(HashOperation::Set(names().zip(names().rev()).collect())), 3),
+        (Operation::Hash(HashOperation::Set(small.collect())), 1),
+    ] {
+        let read = match operation {
+            Operation::Set(_) => Operation::Set(SetOperation::Members),
+            _ => Operation::Hash(HashOperation::Entries),
+        };
+        let [(plain, plain_work), (sorted, sorted_work)] = [operation.clone(), operation.sorted()]
+            .map(|operation| {
+                let mut stored = MemoryCollection::default();
+                let (reply, _, work) = run_in_slices(&mut stored, &operation, 2_048);
+                assert!(stored.has_exactly_its_pages());
+                ((reply, stored.execute(&read)), work)
+            });
+        assert!(
+            plain == sorted && saving * sorted_work <= plain_work,
+            "{sorted_work} {plain_work}"
+        );
+    }
+}
+
 #[test]
 fn lists() {
     use ListEnd::{Left, Right};

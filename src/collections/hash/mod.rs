@@ -135,10 +135,13 @@ pub(crate) fn run(
             let (cursor, entries) = scan.read(collection, 0)?;
             HashReply::Page { cursor, entries: pairs(&entries)? }
         }
-        HashOperation::Set(pairs) => HashReply::Count(set_all(collection, pairs)?),
+        HashOperation::Set(pairs) => {
+            let pairs = collection.elements(pairs);
+            HashReply::Count(set_all(collection, pairs)?)
+        }
         HashOperation::SetNew { field, value } => {
             let is_new = get(collection, field)?.is_none();
-            HashReply::Count(u64::from(is_new && set(collection, hashed::key(field), value)?))
+            HashReply::Count(if is_new { set(collection, field, value.clone())? } else { 0 })
         }
         HashOperation::Remove(fields) => {
             let keys = hashed::keys(collection.elements(fields));
@@ -184,37 +187,46 @@ fn read_all(collection: &mut Collection<'_>) -> Result<Vec<(Bytes, Bytes)>, Stop
     pairs(&entries)
 }
 
+/// Returns the number of new fields.
 fn set_all(collection: &mut Collection<'_>, pairs: &[(Bytes, Bytes)]) -> Result<u64, Stop> {
-    let pairs = collection.elements(pairs);
     let keys = hashed::keys(pairs.iter().map(|it| &it.0));
-    collection.tree(0).prefetch(&keys)?;
-    let mut added = 0;
-    for (key, (_, value)) in keys.into_iter().zip(pairs) {
-        added += u64::from(set(collection, key, value)?);
+    let old_len = collection.tree(0).len();
+    let mut order = InsertionOrder { len: old_len, metadata: collection.metadata().clone() };
+    collection.tree(0).upsert_all(&keys, |index, old| {
+        let sequence = old.map_or_else(|| order.next_sequence(), |old| Ok(decode(old)?.0))?;
+        let value = &pairs[index].1;
+        let stored = postcard::to_extend(&sequence, Vec::with_capacity(2 + value.len()));
+        let mut stored = stored.expect("encoding into memory cannot fail");
+        stored.extend_from_slice(value);
+        Ok(stored.into())
+    })?;
+    collection.set_metadata(order.metadata);
+    Ok(order.len - old_len)
+}
+
+fn set(collection: &mut Collection<'_>, field: &Bytes, value: Bytes) -> Result<u64, Stop> {
+    set_all(collection, &[(field.clone(), value)])
+}
+
+/// The length and the metadata of a hash while fields are added.
+struct InsertionOrder {
+    len: u64,
+    metadata: Bytes,
+}
+
+impl InsertionOrder {
+    /// Allocates the number of a new field. A hash without an order uses the shortest number.
+    fn next_sequence(&mut self) -> Result<u64, Stop> {
+        let next = match self.len {
+            0 => Some(0),
+            SMALL_LEN_MAX.. => None,
+            _ if self.metadata.is_empty() => None,
+            _ => decode(&self.metadata)?.0.checked_add(1),
+        };
+        self.len = self.len.saturating_add(1);
+        self.metadata = next.map_or(Bytes::new(), |it| encode(&it));
+        Ok(next.unwrap_or(0))
     }
-    Ok(added)
-}
-
-/// Returns true if the field is new.
-fn set(collection: &mut Collection<'_>, key: Bytes, value: &[u8]) -> Result<bool, Stop> {
-    let sequence = match collection.tree(0).get(&key)? {
-        Some(stored) => decode(&stored)?.0,
-        None => next_sequence(collection)?,
-    };
-    let stored = [&encode(&sequence)[..], value].concat();
-    Ok(collection.tree(0).insert(key, stored.into())?.is_none())
-}
-
-/// Allocates the sequence number of a new field. A hash without an order uses the shortest number.
-fn next_sequence(collection: &mut Collection<'_>) -> Result<u64, Stop> {
-    let next = match collection.tree(0).len() {
-        0 => Some(0),
-        SMALL_LEN_MAX.. => None,
-        _ if collection.metadata().is_empty() => None,
-        _ => decode(collection.metadata())?.0.checked_add(1),
-    };
-    collection.set_metadata(next.map_or(Bytes::new(), |it| encode(&it)));
-    Ok(next.unwrap_or(0))
 }
 
 fn take(collection: &mut Collection<'_>, fields: &[Bytes]) -> Result<Vec<Option<Bytes>>, Stop> {
@@ -227,18 +239,18 @@ fn take(collection: &mut Collection<'_>, fields: &[Bytes]) -> Result<Vec<Option<
     Ok(values)
 }
 
-fn increment(collection: &mut Collection<'_>, field: &[u8], by: i64) -> Result<HashReply, Stop> {
+fn increment(collection: &mut Collection<'_>, field: &Bytes, by: i64) -> Result<HashReply, Stop> {
     let Some(old) = get(collection, field)?.map_or(Some(0), |it| canonical_integer(&it)) else {
         return Ok(HashReply::NotANumber);
     };
     let Some(new) = old.checked_add(by) else { return Ok(HashReply::Overflow) };
-    set(collection, hashed::key(field), new.to_string().as_bytes())?;
+    set(collection, field, new.to_string().into())?;
     Ok(HashReply::Integer(new))
 }
 
 fn increment_float(
     collection: &mut Collection<'_>,
-    field: &[u8],
+    field: &Bytes,
     by: &[u8],
 ) -> Result<HashReply, Stop> {
     let old = get(collection, field)?.unwrap_or(Bytes::from_static(b"0"));
@@ -246,6 +258,7 @@ fn increment_float(
         return Ok(HashReply::NotANumber);
     }
     let Some(new) = sum(&old, by) else { return Ok(HashReply::Overflow) };
-    set(collection, hashed::key(field), new.as_bytes())?;
-    Ok(HashReply::Float(new.into()))
+    let new = Bytes::from(new);
+    set(collection, field, new.clone())?;
+    Ok(HashReply::Float(new))
 }

@@ -117,7 +117,7 @@ pub(crate) fn run(
         ListOperation::Push { end, elements, .. } => {
             let elements = collection.elements(elements);
             let mut list = collection.tree(0);
-            elements.iter().try_for_each(|element| push(&mut list, *end, element))?;
+            push(&mut list, *end, elements)?;
             let len = list.len();
             ListReply::Count(collection.part.count_once(len))
         }
@@ -136,7 +136,7 @@ pub(crate) fn run(
             let moved = elements(&mut list, ranks.clone())?;
             // This is a write even if the order stays, which wakes the next blocked client.
             list.remove_range(ranks)?;
-            moved.iter().try_for_each(|element| push(&mut list, *to, element))?;
+            push(&mut list, *to, &moved)?;
             ListReply::Elements(moved)
         }
         ListOperation::Get { index } => match rank_of(*index, len) {
@@ -195,13 +195,17 @@ fn elements(list: &mut Tree<'_, '_>, ranks: Range<u64>) -> Result<Vec<Bytes>, St
     Ok(list.range(ranks)?.into_iter().map(|entry| entry.value).collect())
 }
 
-fn push(list: &mut Tree<'_, '_>, end: ListEnd, element: &Bytes) -> Result<(), Stop> {
-    let rank = if end == ListEnd::Left { 0 } else { list.len() };
-    list.insert_at(rank, entry(element))
+fn push(list: &mut Tree<'_, '_>, end: ListEnd, elements: &[Bytes]) -> Result<(), Stop> {
+    list.push_all(end == ListEnd::Left, elements.iter().map(entry))
 }
 
 fn pop(collection: &mut Collection<'_>, end: ListEnd, count: u64) -> Result<ListReply, Stop> {
     let ranks = nearest(end, count, collection.tree(0).len());
+    if ranks.end - ranks.start == 1 {
+        let popped = collection.tree(0).take_at(ranks.start)?.ok_or(Stop::Corrupt)?;
+        collection.charge(1, popped.bytes())?;
+        return Ok(ListReply::Elements(vec![popped.value]));
+    }
     let share = collection.ranks_to_read(ranks.clone(), end == ListEnd::Right)?;
     let mut popped = elements(&mut collection.tree(0), share)?;
     if collection.part.is_last() {

@@ -147,12 +147,10 @@ fn read_all(collection: &mut Collection<'_>) -> Result<Vec<Bytes>, Stop> {
 
 fn add(collection: &mut Collection<'_>, members: &[Bytes]) -> Result<u64, Stop> {
     let keys = hashed::keys(collection.elements(members));
-    let (mut tree, mut added) = (collection.tree(0), 0);
-    tree.prefetch(&keys)?;
-    for key in keys {
-        added += u64::from(tree.insert(key, Bytes::new())?.is_none());
-    }
-    Ok(added)
+    let mut tree = collection.tree(0);
+    let len = tree.len();
+    tree.upsert_all(&keys, |_, _| Ok(Bytes::new()))?;
+    Ok(tree.len() - len)
 }
 
 /// Removes random members, and returns them if it `reads`.

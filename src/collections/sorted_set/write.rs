@@ -110,21 +110,26 @@ fn apply(
     // Insertions come first: once a leaf is deleted, a new key can belong to a page that the
     // prefetch did not load.
     let mut order = collection.tree(ORDER_TREE);
-    order.prefetch(old_keys.iter().chain(&new_keys))?;
-    for key in new_keys {
-        order.insert(key, Bytes::new())?;
+    if !old_keys.is_empty() {
+        order.prefetch(old_keys.iter().chain(&new_keys))?;
     }
+    new_keys.sort_unstable();
+    order.upsert_all(&new_keys, |_, _| Ok(Bytes::new()))?;
     for key in old_keys {
         order.remove(&key)?.ok_or(Stop::Corrupt)?;
     }
     // The caller's lookups have loaded these pages.
     let mut index = collection.tree(INDEX_TREE);
+    let mut indexed = Vec::new();
     for (member, change) in changes {
         match change.new {
-            Some(score) => drop(index.insert(hashed::key(member), index_value(score))?),
+            Some(score) => indexed.push((hashed::key(member), score)),
             None => unindexed.push(hashed::key(member)),
         }
     }
+    indexed.sort_unstable_by(|one, other| one.0.cmp(&other.0));
+    let (keys, scores): (Vec<Bytes>, Vec<f64>) = indexed.into_iter().unzip();
+    index.upsert_all(&keys, |at, _| Ok(index_value(scores[at])))?;
     hashed::remove_all(&mut index, &unindexed)?;
     index::sweep(collection)
 }

@@ -8,20 +8,19 @@ mod edit;
 pub mod node;
 mod overflow;
 pub mod pages;
+mod path;
 mod size;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
-use std::rc::Rc;
 
 use bytes::Bytes;
 
 use self::node::{ChildPage, PageNumber, TreeEntry, TreeNode};
 use self::pages::{LoadedNode, WorkingPages};
 use crate::collection::Stop;
-use crate::part::cost;
 
 /// `Tree::visit` reads this many entries first, and then twice as many each time.
 const FIRST_VISIT_ENTRIES: u64 = 16;
@@ -94,8 +93,9 @@ impl<'c, 'a> Tree<'c, 'a> {
     }
 
     pub fn find(&mut self, key: &[u8]) -> Result<TreePosition, Stop> {
-        let (rank, entry) = self.descend(Target::Key(key))?;
-        Ok(TreePosition { rank, value: entry.filter(|it| it.key == key).map(|it| it.value) })
+        let path = self.descend(Target::Key(key))?;
+        let entry = self.leaf(&path).get(path.index).filter(|it| it.key == key);
+        Ok(TreePosition { rank: path.rank(), value: entry.map(|it| it.value.clone()) })
     }
 
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Bytes>, Stop> {
@@ -108,7 +108,11 @@ impl<'c, 'a> Tree<'c, 'a> {
     }
 
     pub fn at(&mut self, rank: u64) -> Result<Option<TreeEntry>, Stop> {
-        if rank < self.len() { Ok(self.descend(Target::Rank(rank))?.1) } else { Ok(None) }
+        if rank >= self.len() {
+            return Ok(None);
+        }
+        let path = self.descend(Target::Rank(rank))?;
+        Ok(self.leaf(&path).get(path.index).cloned())
     }
 
     /// Requests the pages of many keys together. An operation that looked them up one by one would
@@ -140,25 +144,6 @@ impl<'c, 'a> Tree<'c, 'a> {
             }
         }
         if missing.is_empty() { Ok(()) } else { Err(self.pages.missing(Vec::from_iter(missing))) }
-    }
-
-    /// The rank of the target, and the entry with that rank if it is in the target's leaf.
-    fn descend(&mut self, mut target: Target<'_>) -> Result<(u64, Option<TreeEntry>), Stop> {
-        self.pages.spend(cost::DESCENT);
-        let (mut page, mut rank): (Option<Rc<TreeNode>>, u64) = (None, 0);
-        loop {
-            match page.as_deref().unwrap_or(self.root) {
-                TreeNode::Leaf(entries) => {
-                    let index = target.index(entries);
-                    return Ok((rank.saturating_add(index as u64), entries.get(index).cloned()));
-                }
-                TreeNode::Interior { child_height, children } => {
-                    let (index, skipped) = target.child(children)?;
-                    (target, rank) = (target.after(skipped), rank.saturating_add(skipped));
-                    page = Some(self.pages.get(&children[index], *child_height)?);
-                }
-            }
-        }
     }
 
     /// The entries with these ranks, as far as they exist. They count against the read limits.

@@ -4,7 +4,7 @@
 //! undone, so that it can run again once its missing pages are loaded.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,6 +14,9 @@ use crate::collection::{CollectionLimits, ExecutionContext, Stop};
 use crate::execution::WorkSlice;
 use crate::header::CollectionId;
 use crate::part::cost;
+
+/// Two paths through a large collection with two trees.
+const SMALL_PAGES_MAX: usize = 16;
 
 /// The state of an operation's pages between its parts.
 #[derive(Clone, Debug, Default)]
@@ -40,7 +43,7 @@ pub(crate) struct PageCache {
 #[derive(Clone, Debug)]
 struct DecodedPage {
     /// `None` if the page is deleted.
-    node: Option<Rc<TreeNode>>,
+    node: Option<Arc<TreeNode>>,
     /// The last part that has changed the page.
     changed_in: Option<u64>,
 }
@@ -61,7 +64,7 @@ pub(crate) struct WorkingPages<'a> {
 }
 
 pub(crate) enum LoadedNode {
-    Complete(Rc<TreeNode>),
+    Complete(Arc<TreeNode>),
     /// The node's page, or the pages of its extents.
     Lacks(Vec<PageNumber>),
 }
@@ -95,6 +98,22 @@ impl PageCache {
     /// The work since the previous call.
     pub fn take_work(&mut self) -> u64 {
         std::mem::take(&mut self.work)
+    }
+
+    /// Starts another operation on the changes of the earlier ones.
+    pub fn start_operation(&mut self) {
+        let PageCounters { id, next_page, .. } = self.counters;
+        self.counters = PageCounters { id, next_page, ..PageCounters::default() };
+    }
+
+    /// Whether the pages are few enough to be encoded later in one piece.
+    pub fn is_small(&self) -> bool {
+        self.decoded.len() <= SMALL_PAGES_MAX && self.extents.is_empty()
+    }
+
+    /// The latest part will not be undone.
+    pub fn end_operation(&mut self) {
+        self.undo = Vec::new();
     }
 
     pub fn start_part(&mut self) {
@@ -225,7 +244,7 @@ impl<'a> WorkingPages<'a> {
             }
             overflow.fill(&mut node, &self.cache.extents[&number])?;
         }
-        let node = Rc::new(node);
+        let node = Arc::new(node);
         self.cache
             .decoded
             .insert(number, DecodedPage { node: Some(node.clone()), changed_in: None });
@@ -233,7 +252,7 @@ impl<'a> WorkingPages<'a> {
         Ok(LoadedNode::Complete(node))
     }
 
-    pub fn get(&mut self, child: &ChildPage, height: u8) -> Result<Rc<TreeNode>, Stop> {
+    pub fn get(&mut self, child: &ChildPage, height: u8) -> Result<Arc<TreeNode>, Stop> {
         match self.try_get(child, height)? {
             LoadedNode::Complete(node) => Ok(node),
             LoadedNode::Lacks(pages) => Err(self.missing(pages)),
@@ -247,19 +266,24 @@ impl<'a> WorkingPages<'a> {
     /// Removes a page. It is deleted unless `put` stores it again.
     pub fn take(&mut self, child: &ChildPage, height: u8) -> Result<TreeNode, Stop> {
         let node = self.get(child, height)?;
-        self.replace(child.page, None);
-        Ok(Rc::unwrap_or_clone(node))
+        Ok(self.release(child.page, node))
+    }
+
+    /// `take` for a page that `get` has returned.
+    pub fn release(&mut self, number: PageNumber, node: Arc<TreeNode>) -> TreeNode {
+        self.replace(number, None);
+        Arc::unwrap_or_clone(node)
     }
 
     pub fn put(&mut self, page: PageNumber, separator: Bytes, node: TreeNode) -> ChildPage {
         let has_extents = node.has_extents(self.context.limits.field_bytes_max);
         let child =
             ChildPage { separator, page, len: node.len(), bytes: node.data_bytes(), has_extents };
-        self.replace(page, Some(Rc::new(node)));
+        self.replace(page, Some(Arc::new(node)));
         child
     }
 
-    fn replace(&mut self, number: PageNumber, node: Option<Rc<TreeNode>>) {
+    fn replace(&mut self, number: PageNumber, node: Option<Arc<TreeNode>>) {
         let cache = &mut *self.cache;
         let changed_in = Some(cache.part);
         let old = cache.decoded.insert(number, DecodedPage { node, changed_in });

@@ -1,7 +1,7 @@
 //! The size of a range of entries, from the sums in interior nodes.
 
 use std::ops::Range;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use super::node::{TreeEntry, TreeNode};
 use super::{Target, Tree};
@@ -27,7 +27,7 @@ impl Tree<'_, '_> {
 
     fn bytes_before(&mut self, rank: u64) -> Result<u64, Stop> {
         self.pages.spend(cost::DESCENT);
-        let (mut page, mut target, mut bytes): (Option<Rc<TreeNode>>, _, u64) =
+        let (mut page, mut target, mut bytes): (Option<Arc<TreeNode>>, _, u64) =
             (None, Target::Rank(rank), 0);
         loop {
             match page.as_deref().unwrap_or(self.root) {

@@ -7,11 +7,12 @@
 mod paged;
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use crate::collections::string::StringOperation;
 use crate::collections::{
-    CollectionChange, EncodedOperation, Executed, Execution, KeyEvent, Operation, OperationReply,
-    Stop,
+    CollectionChange, EncodedOperation, Executed, Execution, KeyEvent, OpenCollection, Operation,
+    OperationReply, Stop,
 };
 use crate::message::{
     Action, CurrentValue, KeyMetadata, Only, Refusal, Rejection, StepAction, StepResult, Ttl,
@@ -259,6 +260,15 @@ pub fn start_operation(
     let operation = Cow::Owned(operation.decode().ok_or(Refusal::Malformed)?);
     let stored = key.view().map(|view| (view.kind, view.value));
     Execution::start(operation, stored).map_err(StepError::Stopped)
+}
+
+/// `start_operation` for a collection that earlier operations have left open.
+pub fn continue_collection(
+    collection: Arc<OpenCollection>,
+    operation: &EncodedOperation,
+) -> Result<Execution<'static>, StepError> {
+    let operation = Cow::Owned(operation.decode().ok_or(Refusal::Malformed)?);
+    Execution::start_on(operation, collection).map_err(StepError::Stopped)
 }
 
 /// Applies the changes of an operation. Without a reply, it returns the step's result.

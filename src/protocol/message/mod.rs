@@ -107,8 +107,8 @@ pub use request::{AckLevel, ReadConsistency, Request};
 pub use reservation::{Reservation, ReservationUse};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use script::{
-    DeclineReason, FromExecutor, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult, StepBoundary,
-    ToExecutor,
+    CopiedRow, DeclineReason, FromExecutor, KeyCopy, SCRIPT_KEYS_MAX, ScriptCall, ScriptResult,
+    ScriptStart, ScriptStep, StepBoundary, StepResults, ToExecutor,
 };
 pub use scrub::{
     DamagedReplica, FinishedScrub, IntegrityReport, RepairTotals, ScrubId, ScrubRequest,

@@ -3,7 +3,7 @@
 //! ```text
 //!   sidecar --BatchRole::Script--> primary --Run------> executor
 //!                                          <--Steps----
-//!                                          --Results-->      once for each command
+//!                                          --Results-->      whenever the script needs a result
 //!   sidecar <--Outcome::Script---- primary <--Ended----
 //! ```
 //!
@@ -12,7 +12,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BATCH_STEPS_MAX, Step, StepResult, bounded};
-use crate::types::Value;
+use crate::row::ValueKind;
+use crate::types::{Key, Revision, Value};
 
 /// The most keys that a script declares and uses together.
 pub const SCRIPT_KEYS_MAX: usize = 1_024;
@@ -59,32 +60,67 @@ pub enum DeclineReason {
 /// A message from a primary to an executor.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ToExecutor {
-    /// Starts a program.
-    Run(Value),
-    /// The results of the latest `Steps`.
-    Results(Vec<StepResult>),
+    Run(ScriptStart),
+    Results(StepResults),
     /// Takes the place of `Results` if the primary has ended the script.
     Cancel,
+}
+
+/// Starts a program.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ScriptStart {
+    pub program: Value,
+    /// The executor may continue a script before it has the results of its steps.
+    pub may_predict: bool,
+    /// Some of the declared keys.
+    pub copies: Vec<KeyCopy>,
+}
+
+/// The answer to the latest `FromExecutor::Steps`.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct StepResults {
+    pub results: Vec<StepResult>,
+    /// Some of the keys that these steps were the first to use.
+    pub copies: Vec<KeyCopy>,
+}
+
+/// A small key without pages or a TTL, as it was before the script's first step on it.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct KeyCopy {
+    pub key: Key,
+    /// `None` if the key does not exist.
+    pub row: Option<CopiedRow>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct CopiedRow {
+    pub kind: ValueKind,
+    pub value: Value,
+    pub revision: Option<Revision>,
 }
 
 /// An executor's answer to each `ToExecutor`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum FromExecutor {
-    Steps {
-        #[serde(deserialize_with = "bounded::list::<_, _, BATCH_STEPS_MAX>")]
-        steps: Vec<Step>,
-        boundary: StepBoundary,
-    },
+    Steps(#[serde(deserialize_with = "bounded::list::<_, _, BATCH_STEPS_MAX>")] Vec<ScriptStep>),
     Ended(ScriptResult),
+    /// Ends the run, because a result was not as predicted. The script must start again.
+    Mispredicted,
 }
 
-/// What separates some steps of a script from its earlier ones.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ScriptStep {
+    pub boundary: StepBoundary,
+    pub step: Step,
+}
+
+/// What separates a step of a script from the previous one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum StepBoundary {
     None,
-    /// They start a command. `StepAction::Describe` replaces only the events of its own command.
+    /// It starts a command. `StepAction::Describe` replaces only the events of its own command.
     Command,
-    /// They start another transaction that shares the commit (rule 24).
+    /// It starts another transaction that shares the commit (rule 24).
     Transaction,
 }
 

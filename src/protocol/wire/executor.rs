@@ -25,7 +25,7 @@ pub type Started = Result<i32, String>;
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(256);
     frame.resize(LENGTH_BYTES, 0);
-    let mut frame = postcard::to_extend(message, frame).expect("encoding into memory cannot fail");
+    postcard::to_io(message, &mut frame).expect("encoding into memory cannot fail");
     let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("all messages are bounded");
     frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     frame

@@ -48,5 +48,9 @@ pub(super) fn collection(
     operation: Operation,
     format: CollectionFormat,
 ) -> ParseResult {
-    single_key(args, KeyOp::Collection(operation.encode()), ReplyFormat::Collection(format))
+    single_key(
+        args,
+        KeyOp::Collection(operation.sorted().encode()),
+        ReplyFormat::Collection(format),
+    )
 }

@@ -87,7 +87,8 @@ pub(super) fn store_members(
     let count = count_reply(members.len() as u64);
     let operation = match kind {
         ValueKind::Set => {
-            Operation::Set(SetOperation::Add(members.into_iter().map(|it| it.member).collect()))
+            let members = members.into_iter().map(|it| it.member).collect();
+            Operation::Set(SetOperation::Add(members)).sorted()
         }
         _ => Operation::SortedSet(SortedSetOperation::Add {
             members,
@@ -273,7 +274,7 @@ mod tests {
         let set = |numbers: std::ops::Range<u32>| {
             let (mut set, members) =
                 (MemoryCollection::default(), numbers.map(|it| it.to_string().into()));
-            set.execute(&Operation::Set(SetOperation::Add(members.collect())))
+            set.execute(&Operation::Set(SetOperation::Add(members.collect())).sorted())
                 .expect("it is a set");
             set.limits.read_entries_max = 10;
             set

@@ -98,7 +98,7 @@ impl ParsedCommand {
 }
 
 impl KeyCommand {
-    fn reply(&self, result: StepResult) -> RespReply {
+    pub fn reply(&self, result: StepResult) -> RespReply {
         let has_unknown_ttl =
             matches!(result, StepResult::Stat(KeyMetadata { ttl_ms: None, lease: Some(_), .. }));
         if has_unknown_ttl && self.format.reports_ttl() {

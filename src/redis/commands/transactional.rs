@@ -44,6 +44,12 @@ impl From<RespReply> for Abort {
     }
 }
 
+impl From<DeclineReason> for Abort {
+    fn from(reason: DeclineReason) -> Abort {
+        Abort::Declined(reason)
+    }
+}
+
 #[derive(Clone, Copy)]
 pub struct EvaluationLimits {
     pub key_bytes_max: usize,
@@ -58,6 +64,16 @@ pub enum SidecarQuery {
     Subscribers(Arc<UserState>, Vec<Bytes>),
 }
 
+/// What a script does with the reply of a command.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ReplyUse {
+    Needed,
+    /// It discards the result of `redis.call`, which raises an error.
+    OnlyError,
+    /// It discards the result of `redis.pcall`.
+    Ignored,
+}
+
 /// The keys of an evaluation. Each step sees the changes of the earlier ones.
 pub trait EvaluatedKeys: Any + Send {
     /// `StepAction::Describe` replaces only the events of its own command.
@@ -66,14 +82,30 @@ pub trait EvaluatedKeys: Any + Send {
     /// Starts another transaction that shares the commit.
     fn start_transaction(&mut self);
 
-    /// Lets a full server or namespace accept the writes (rule 16). An executor ignores this: its
-    /// primary declines them, and the sidecar runs the commands.
-    fn allow_reserve(&mut self) {}
+    /// Sets whether a full server or namespace accepts the following steps (rule 16). An executor
+    /// ignores this: its primary declines them, and the sidecar runs the commands.
+    fn allow_reserve(&mut self, _is_allowed: bool) {}
 
     fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort>;
 
     fn run_step(&mut self, step: Step) -> Result<StepResult, Abort> {
         Ok(self.run_steps(vec![step])?.pop().expect("each step has a result"))
+    }
+
+    /// Whether `defer` may accept a command.
+    fn can_defer(&self) -> bool {
+        false
+    }
+
+    /// Runs the operations of a command without waiting for their results, or returns false. If the
+    /// script should have seen an error, a later call ends with `Abort::WrongGuess`.
+    fn defer(&mut self, _operations: &[KeyCommand], _reply_use: ReplyUse) -> Result<bool, Abort> {
+        Ok(false)
+    }
+
+    /// Completes the deferred and the predicted steps of an executor.
+    fn finish(&mut self) -> Result<(), Abort> {
+        Ok(())
     }
 
     /// As in `StepExecutor`.
@@ -193,6 +225,27 @@ impl Evaluation {
                 })
             }
         }
+    }
+
+    /// Like `apply`, but the reply is null if the script does not need it.
+    pub fn apply_for(
+        &mut self,
+        reply_use: ReplyUse,
+        parsed: &ParsedCommand,
+        database: Database,
+    ) -> Result<RespReply, Abort> {
+        let operations = match parsed {
+            ParsedCommand::SingleKey(one) if !one.format.reads_part() => std::slice::from_ref(one),
+            ParsedCommand::Compound(operations, _) => operations,
+            _ => &[],
+        };
+        if reply_use != ReplyUse::Needed && !operations.is_empty() {
+            self.keys.start_command();
+            if self.keys.defer(operations, reply_use)? {
+                return Ok(RespReply::Null);
+            }
+        }
+        self.apply(parsed, database)
     }
 
     pub fn run_procedure(

@@ -15,7 +15,7 @@ use super::queue::CommandQueue;
 use super::subscriptions::Subscriptions;
 use super::yielding::AwaitedKeys;
 use super::{RespConnection, executor_on};
-use crate::commands::syntax_error;
+use crate::commands::{is_keyword, syntax_error};
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
 use crate::state::namespaces::too_many_clients;
@@ -31,9 +31,17 @@ impl RespConnection {
         result
     }
 
+    /// A command has failed, possibly before it ran. That is a failed login if it has credentials.
+    pub(super) async fn on_refused(&mut self, args: &[Bytes], error: &RespReply) {
+        let searched = if is_keyword(&args[0], "hello") { args } else { &args[..1] };
+        if let Some(login) = searched.iter().position(|word| is_keyword(word, "auth")) {
+            self.on_login_failed(&args[login + 1..], error).await;
+        }
+    }
+
     /// Libraries pipeline their commands behind `AUTH` or `HELLO`. If a namespace may have been
     /// meant, those must not run in the shared keyspace. `credentials` are as for `AUTH`.
-    pub(super) async fn on_login_failed(&mut self, credentials: &[Bytes], error: &RespReply) {
+    async fn on_login_failed(&mut self, credentials: &[Bytes], error: &RespReply) {
         // As in Redis. The connection would otherwise keep its place.
         self.socket.is_closing |= *error == too_many_clients();
         if self.server.shared.options.needs_auth()

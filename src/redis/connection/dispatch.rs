@@ -37,6 +37,7 @@ impl RespConnection {
             Ok(spec) => CommandCall { spec, args, database: self.database },
             Err(mut error) => {
                 self.socket.unanswered.on_rejected(&args[0]);
+                Box::pin(self.on_refused(&args, &error)).await;
                 if find(&args[0]).is_some_and(|spec| spec.has(CommandFlag::RunsTransaction)) {
                     error = self.discard_after(error);
                 }
@@ -82,6 +83,7 @@ impl RespConnection {
             && !call.spec.has(CommandFlag::NeverQueued)
         {
             if let Err(error) = multi.enqueue(&self.server, &call) {
+                Box::pin(self.on_refused(&call.args, &error)).await;
                 return self.reject(error).await;
             }
             let queued = ParsedCommand::Reply(RespReply::Simple("QUEUED"));

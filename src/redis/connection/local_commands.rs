@@ -38,9 +38,8 @@ impl RespConnection {
             }
             LocalCommand::Hello => {
                 let result = self.hello(&args[1..]).await;
-                let login = args.iter().position(|word| is_keyword(word, "auth"));
-                if let (Err(error), Some(login)) = (&result, login) {
-                    Box::pin(self.on_login_failed(&args[login + 1..], error)).await;
+                if let Err(error) = &result {
+                    Box::pin(self.on_refused(args, error)).await;
                 }
                 return result;
             }

@@ -47,9 +47,10 @@ pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), Re
 async fn load_all(
     value: Bytes,
     share: Arc<ScriptShare>,
-) -> Result<Vec<Result<Library, RespReply>>, RespReply> {
+) -> Result<Vec<Result<Arc<Library>, RespReply>>, RespReply> {
     let (outbox, inbox) = thread_pool::channel();
     thread_pool::spawn(move || {
+        share.libraries.lock().retain_stored(&value);
         let codes = tandem_rdb::functions::decode(&value).unwrap_or_default();
         outbox.send(codes.iter().map(|code| load_library(code, &share)).collect());
     })

@@ -7,17 +7,21 @@
 //! |---|---|
 //! | `program.rs`, `replies.rs` | what a sidecar sends, and what it gets back |
 //! | `primary_keys.rs` | the way from a command's steps to the primary |
+//! | `copies.rs` | the prediction of results |
 
+mod copies;
 mod primary_keys;
 pub mod program;
 pub mod replies;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tandem_os::clock;
 use tandem_protocol::database::Database;
-use tandem_protocol::message::{DeclineReason, ScriptResult};
+use tandem_protocol::message::{DeclineReason, FromExecutor, KeyCopy, ScriptResult, ScriptStart};
 
 use self::primary_keys::PrimaryKeys;
 pub use self::primary_keys::PrimaryLink;
@@ -54,16 +58,28 @@ pub struct ScriptExecutor {
 }
 
 impl ScriptExecutor {
-    /// Runs the program of a `ToExecutor::Run`.
-    pub fn run(&mut self, program: &[u8], link: PrimaryLink) -> ScriptResult {
-        let program = Program::decode(program).ok_or(DeclineReason::Unsupported);
-        match program.and_then(|program| with_frozen_time(|| self.evaluate(program, link))) {
-            Ok(replies) => ScriptResult::Finished(replies.into()),
-            Err(reason) => ScriptResult::Declined(reason),
-        }
+    /// Runs a program, and returns the message that ends the run.
+    pub fn run(&mut self, start: ScriptStart, link: PrimaryLink) -> FromExecutor {
+        let ScriptStart { program, may_predict, copies } = start;
+        let copies = may_predict.then_some(copies);
+        let program = Program::decode(&program).ok_or(DeclineReason::Unsupported.into());
+        let evaluated = program.and_then(|it| with_frozen_time(|| self.evaluate(it, copies, link)));
+        let reason = match evaluated {
+            Ok(replies) => return FromExecutor::Ended(ScriptResult::Finished(replies.into())),
+            Err(Abort::WrongGuess) => return FromExecutor::Mispredicted,
+            Err(Abort::Declined(reason)) => reason,
+            Err(Abort::ScriptLimit(_)) => DeclineReason::Limit,
+            Err(Abort::Failed(_) | Abort::Killed(_)) => DeclineReason::Unsupported,
+        };
+        FromExecutor::Ended(ScriptResult::Declined(reason))
     }
 
-    fn evaluate(&mut self, program: Program, link: PrimaryLink) -> Result<Vec<u8>, DeclineReason> {
+    fn evaluate(
+        &mut self,
+        program: Program,
+        copies: Option<Vec<KeyCopy>>,
+        link: PrimaryLink,
+    ) -> Result<Vec<u8>, Abort> {
         let limits = EvaluationLimits {
             key_bytes_max: program.key_bytes_max,
             script: SCRIPT_LIMITS.min(ScriptLimits {
@@ -74,7 +90,7 @@ impl ScriptExecutor {
         let user = UserState::with_databases(program.databases);
         let parse = |command| self.parse(command, &user, limits.key_bytes_max);
         let commands: Result<Vec<_>, _> = program.commands.into_iter().map(parse).collect();
-        let keys = PrimaryKeys::new(link, program.transaction_bytes_max);
+        let keys = PrimaryKeys::new(link, program.transaction_bytes_max, copies);
         let mut evaluation = Evaluation::new(Box::new(keys), limits);
         let mut replies = Vec::new();
         let mut reply_bytes = 0;
@@ -88,18 +104,18 @@ impl ScriptExecutor {
             }
             let result;
             (result, evaluation) = crate::script::evaluate(&command, database, evaluation);
-            let reply = result.map_err(decline_reason)?;
+            let reply = result?;
             reply_bytes += value_bytes(&reply);
             if reply_bytes > program.reply_bytes_max.min(REPLY_BYTES_MAX) {
-                return Err(DeclineReason::Limit);
+                return Err(DeclineReason::Limit.into());
             }
             replies::encode(&reply, &mut replies);
             if replies.len() > 2 * REPLY_BYTES_MAX {
-                return Err(DeclineReason::Limit);
+                return Err(DeclineReason::Limit.into());
             }
             evaluation.drop_replies();
         }
-        Ok(replies)
+        evaluation.keys.finish().map(|()| replies)
     }
 
     fn parse(
@@ -168,13 +184,5 @@ impl ScriptExecutor {
         let script = Arc::new(script.ok_or(DeclineReason::Unsupported)?);
         self.scripts.insert(digest, script.clone(), CachedScriptOrigin::Eval);
         Ok(script)
-    }
-}
-
-fn decline_reason(abort: Abort) -> DeclineReason {
-    match abort {
-        Abort::Declined(reason) => reason,
-        Abort::ScriptLimit(_) => DeclineReason::Limit,
-        Abort::Failed(_) | Abort::Killed(_) | Abort::WrongGuess => DeclineReason::Unsupported,
     }
 }

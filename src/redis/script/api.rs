@@ -5,9 +5,10 @@ use mlua::Value;
 use tandem_os::clock;
 
 use super::convert::{self, error_table, tagged};
-use super::failure::raise;
+use super::failure::{calling_line, raise};
 use super::native::{LuaLibraryBuilder, NativeLuaCall, as_number, until_nul};
 use crate::commands::find;
+use crate::commands::transactional::ReplyUse;
 use crate::resp::reply::{RespReply, RespVersion, double_text};
 
 const CONSTANTS: &[(&str, i64)] = &[
@@ -29,11 +30,11 @@ const HASH_CHUNK_BYTES: usize = 64 << 10;
 const WRONG_ARGUMENTS: &[u8] = b"ERR wrong number or type of arguments";
 
 pub fn define(redis: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::Result<()> {
-    redis.define("call", |call| match command(call)? {
+    redis.define("call", |call| match command(call, ReplyUse::OnlyError)? {
         RespReply::Error(failure) => Err(raise(failure.to_string())),
         reply => result(call, &reply),
     })?;
-    redis.define("pcall", |call| result(call, &command(call)?))?;
+    redis.define("pcall", |call| result(call, &command(call, ReplyUse::Ignored)?))?;
     redis.define("status_reply", |call| match call.value(1) {
         text @ Value::String(_) if call.count() == 1 => tagged(call.lua, "ok", text),
         _ => error_table(call.lua, WRONG_ARGUMENTS),
@@ -81,11 +82,17 @@ fn args(call: &NativeLuaCall) -> mlua::Result<Result<Vec<Bytes>, &'static str>> 
     Ok(Ok(args))
 }
 
-fn command(call: &NativeLuaCall) -> mlua::Result<RespReply> {
-    match args(call)? {
-        Ok(args) => call.host.execution().call(&args).map_err(|stop| call.host.budget.stop(stop)),
-        Err(text) => Ok(RespReply::error(text)),
-    }
+/// `if_discarded` applies if the script discards the result of this call.
+fn command(call: &NativeLuaCall, if_discarded: ReplyUse) -> mlua::Result<RespReply> {
+    let args = match args(call)? {
+        Ok(args) => args,
+        Err(text) => return Ok(RespReply::error(text)),
+    };
+    let mut execution = call.host.execution();
+    let is_discarded = execution.evaluation.keys.can_defer()
+        && calling_line(call.lua).is_some_and(|line| execution.program.statements.contains(line));
+    let reply_use = if is_discarded { if_discarded } else { ReplyUse::Needed };
+    execution.call(&args, reply_use).map_err(|stop| call.host.budget.stop(stop))
 }
 
 fn result(call: &NativeLuaCall, reply: &RespReply) -> mlua::Result<Value> {

@@ -1,5 +1,7 @@
 //! The state of a running script, and the commands that it runs on its transaction.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::math::ScriptRandom;
@@ -8,10 +10,10 @@ use crate::commands::databases::{
 };
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::scripts::ScriptInvocation;
-use crate::commands::scripts::compile::DeclaredWriteMode;
+use crate::commands::scripts::compile::{CompiledScript, DeclaredWriteMode};
 use crate::commands::time::{time_reply, wall_micros};
-use crate::commands::transactional::{Abort, Evaluation, SidecarQuery};
-use crate::commands::{CommandFlag, find, unsupported};
+use crate::commands::transactional::{Abort, Evaluation, ReplyUse, SidecarQuery};
+use crate::commands::{CommandFlag, CommandSpec, find, unsupported};
 use crate::resp::reply::{RespReply, RespVersion};
 
 pub struct ScriptState {
@@ -19,6 +21,7 @@ pub struct ScriptState {
     /// The protocol in which the script sees replies (`redis.setresp`).
     pub version: RespVersion,
     pub random: ScriptRandom,
+    pub program: Arc<CompiledScript>,
     is_read_only: bool,
     /// The script has no flags, and has not called a write command yet.
     awaits_first_write: bool,
@@ -31,12 +34,13 @@ pub struct ScriptState {
 impl ScriptState {
     pub fn new(script: &ScriptInvocation, mut evaluation: Evaluation) -> ScriptState {
         if script.writes == DeclaredWriteMode::EvenIfFull {
-            evaluation.keys.allow_reserve();
+            evaluation.keys.allow_reserve(true);
         }
         ScriptState {
             evaluation,
             version: RespVersion::Resp2,
             random: ScriptRandom::default(),
+            program: script.program.clone(),
             is_read_only: script.is_read_only,
             awaits_first_write: script.writes == DeclaredWriteMode::Undeclared,
             scope: script.scope.clone(),
@@ -45,9 +49,18 @@ impl ScriptState {
     }
 
     /// Runs a command on the transaction. `args` is not empty.
-    pub fn call(&mut self, args: &[Bytes]) -> Result<RespReply, Abort> {
+    pub fn call(&mut self, args: &[Bytes], reply_use: ReplyUse) -> Result<RespReply, Abort> {
         let database = self.scope.database;
-        match self.parse(args) {
+        let parsed = self.parse(args);
+        if self.awaits_first_write
+            && let Ok(parsed) = &parsed
+            && let Some(spec) = find(&args[0]).filter(|spec| spec.is_write)
+        {
+            // As in Redis, the first write decides whether a script runs when the memory is full.
+            self.awaits_first_write = false;
+            self.evaluation.keys.allow_reserve(adds_no_data(spec, parsed));
+        }
+        match parsed {
             Ok(ParsedCommand::Local(LocalCommand::Select(number), _)) => {
                 self.scope.database = database.select(number);
                 Ok(RespReply::OK)
@@ -63,7 +76,7 @@ impl ScriptState {
                 let spec = find(&args[0]).expect("it has been parsed");
                 let bytes_max = name_bytes_max(database, self.evaluation.limits.key_bytes_max);
                 if let Some(args) = shorten_missing_names(spec, args, bytes_max) {
-                    return self.call(&args);
+                    return self.call(&args, reply_use);
                 }
                 let names = spec.keys_of(args);
                 self.evaluation
@@ -74,13 +87,13 @@ impl ScriptState {
             Ok(mut parsed) => {
                 // The cluster refuses any other key that is too long, and with it the whole script.
                 shorten_missing_keys(&mut parsed, self.evaluation.limits.key_bytes_max);
-                self.evaluation.apply(&parsed, database)
+                self.evaluation.apply_for(reply_use, &parsed, database)
             }
             Err(reply) => Ok(reply),
         }
     }
 
-    fn parse(&mut self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
+    fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         let Some(command) = find(&args[0]) else {
             // The reply to a command of an unsupported data type names the cause.
             let unknown = || RespReply::error("ERR Unknown command called from script");
@@ -97,14 +110,6 @@ impl ScriptState {
                 "ERR Write commands are not allowed from read-only scripts.",
             ));
         }
-        // As in Redis, the first write decides whether a script may run when the memory is full.
-        if command.is_write
-            && std::mem::take(&mut self.awaits_first_write)
-            && (command.has(CommandFlag::RemovesElements)
-                || command.has(CommandFlag::MovesElements))
-        {
-            self.evaluation.keys.allow_reserve();
-        }
         if command.has(CommandFlag::ReadsClock) {
             return Ok(ParsedCommand::Reply(time_reply(self.unix_microseconds)));
         }
@@ -120,6 +125,15 @@ impl ScriptState {
                 scope.bind(command, parsed, args)
             }
         }
+    }
+}
+
+fn adds_no_data(spec: &CommandSpec, parsed: &ParsedCommand) -> bool {
+    match parsed {
+        ParsedCommand::Atomic(_) => {
+            spec.has(CommandFlag::RemovesElements) || spec.has(CommandFlag::MovesElements)
+        }
+        _ => !parsed.steps().any(|step| step.stores()),
     }
 }
 

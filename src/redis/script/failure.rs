@@ -59,6 +59,14 @@ fn line(lua: &Lua) -> Option<String> {
     })
 }
 
+/// The line of the script that has called a native function directly.
+pub fn calling_line(lua: &Lua) -> Option<usize> {
+    lua.inspect_stack(1, |frame| {
+        frame.source().source.filter(|it| it == CHUNK_NAME || it == LIBRARY_CHUNK_NAME)?;
+        frame.current_line()
+    })?
+}
+
 /// The prefix of an error message. As in Lua, it is empty if the caller is a C function.
 pub fn position(lua: &Lua) -> String {
     let is_called_from_c = lua.inspect_stack(1, |frame| frame.source().what == "C");

@@ -8,6 +8,7 @@ local error, next, rawget, select, type = error, next, rawget, select, type
 local find, lower = string.find, string.lower
 
 local FLAGS = { "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys" }
+local ONLY_AT_TOP_LEVEL = "server.register_function can only be called on FUNCTION LOAD command"
 local ARGUMENT_TYPES = { function_name = "string", description = "string", callback = "function" }
 
 -- While a top level runs: its callbacks by their names in lowercase, and their descriptions.
@@ -50,8 +51,21 @@ local function named_arguments(given)
         rawget(given, "description"), flags
 end
 
+-- `FUNCTION LOAD` has checked the library, so a call only looks for its own callback.
+local wanted, found
+
+local function select_function(name, callback)
+    if not wanted then
+        refuse(ONLY_AT_TOP_LEVEL)
+    elseif name == wanted then
+        found = callback
+    elseif not callback and name.function_name == wanted then
+        found = name.callback
+    end
+end
+
 local function register_function(...)
-    if not callbacks then refuse("server.register_function can only be called on FUNCTION LOAD command") end
+    if not callbacks then refuse(ONLY_AT_TOP_LEVEL) end
     local count, name, callback, description, flags = select("#", ...), ...
     if count == 1 then
         name, callback, description, flags = named_arguments(name)
@@ -76,14 +90,14 @@ local function register_function(...)
 end
 
 local STRICT = getmetatable(globals)
-local registration = { register_function = register_function }
+local registration = {}
 for _, name in ipairs({
     "log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "REDIS_VERSION", "REDIS_VERSION_NUM", "SERVER_NAME",
 }) do
     registration[name] = redis[name]
 end
-registration = read_only(setmetatable(registration, STRICT))
-local top_level_globals = setmetatable({ redis = registration, server = registration }, STRICT)
+local proxy = read_only(setmetatable(registration, STRICT))
+local top_level_globals = setmetatable({ redis = proxy, server = proxy }, STRICT)
 
 local metatable = {
     __index = globals,
@@ -94,13 +108,17 @@ prelude.library_globals = setmetatable({}, metatable)
 
 -- As `prelude.run`. Without the name of a function, the result describes all functions.
 function prelude.run_library(library, keys, arguments, name)
-    callbacks, descriptions, metatable.__index = {}, {}, top_level_globals
+    if name then
+        wanted, registration.register_function = name, select_function
+    else
+        callbacks, descriptions, registration.register_function = {}, {}, register_function
+    end
+    metatable.__index = top_level_globals
     local ok, result = prelude.run(library)
-    local registered, described = callbacks, descriptions
-    callbacks, descriptions, metatable.__index = nil, nil, globals
+    local callback, described = found, descriptions
+    wanted, found, callbacks, descriptions, metatable.__index = nil, nil, nil, nil, globals
     if not ok then return false, result end
     if not name then return true, described end
-    local callback = registered[lower(name)]
     if not callback then return false, { err = "ERR Function not found" } end
     return prelude.run(function() return callback(keys, arguments) end)
 end

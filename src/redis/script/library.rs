@@ -46,7 +46,16 @@ impl EvaluatedKeys for NoKeys {
 }
 
 /// Needs the stack of an evaluation's thread.
-pub fn load_library(code: &Bytes, share: &ScriptShare) -> Result<Library, RespReply> {
+pub fn load_library(code: &Bytes, share: &ScriptShare) -> Result<Arc<Library>, RespReply> {
+    if let Some(library) = share.libraries.lock().get(code) {
+        return Ok(library);
+    }
+    let library = Arc::new(run_top_level(code, share)?);
+    share.libraries.lock().insert(library.clone());
+    Ok(library)
+}
+
+fn run_top_level(code: &Bytes, share: &ScriptShare) -> Result<Library, RespReply> {
     let (name, program) = (library_name(code)?, Arc::new(compile_library(code, Some(share))?));
     let (keys, arguments, scope, kill_flag) = Default::default();
     let script = ScriptInvocation {

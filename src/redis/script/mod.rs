@@ -45,6 +45,8 @@ pub fn evaluate(
     database: Database,
     mut evaluation: Evaluation,
 ) -> (Result<RespReply, Abort>, Evaluation) {
+    let is_rename = matches!(command, ParsedCommand::Atomic(it) if it.only_renames());
+    evaluation.keys.allow_reserve(is_rename);
     match command {
         ParsedCommand::Eval(script) => sandbox::run(script, evaluation),
         ParsedCommand::Atomic(AtomicCommand::Function(procedure)) => {
@@ -52,10 +54,6 @@ pub fn evaluate(
             let result =
                 evaluation.run_procedure(|keys| reply_of(procedure.run(keys, load_library)));
             (result, evaluation)
-        }
-        ParsedCommand::Atomic(procedure) if procedure.only_renames() => {
-            evaluation.keys.allow_reserve();
-            (evaluation.apply(command, database), evaluation)
         }
         command => (evaluation.apply(command, database), evaluation),
     }

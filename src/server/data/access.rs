@@ -23,6 +23,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::settings::{CacheRules, ConnectionLogins, NamespaceDirectory};
 use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Key;
 use tokio::sync::watch;
 
 use super::thread::WorkerDriver;
@@ -306,25 +307,33 @@ impl Authorizer {
         crate::logins::answer(&mut self.logins.borrow_mut(), &self.current.namespaces, request)
     }
 
+    /// Whether the executor of a script may get a copy of `key`.
+    pub fn may_read(&self, key: &Key) -> bool {
+        match Keyspace::of(key) {
+            Keyspace::Shared => self.grant.as_ref().is_none_or(|grant| grant.reads(key)),
+            namespace => self.check_in(namespace, || KeyUse::Read).is_ok(),
+        }
+    }
+
     /// Whether the permissions and the quota allow these steps of a script. Its writes count
     /// against the rate limit, which then delays the client's next requests.
-    pub fn admit_steps(&mut self, steps: &[Step]) -> bool {
+    pub fn admit_steps<'s>(&mut self, steps: impl Iterator<Item = &'s Step> + Clone) -> bool {
         self.refresh();
         if steps
-            .iter()
+            .clone()
             .any(|it| self.check_in(Keyspace::of(&it.key), || KeyUse::of_step(it)).is_err())
         {
             return false;
         }
         let Some(grant) = &self.grant else { return true };
-        let mut shared = steps.iter().filter(|step| Keyspace::of(&step.key) == Keyspace::Shared);
+        let mut shared = steps.clone().filter(|step| Keyspace::of(&step.key) == Keyspace::Shared);
         let is_admitted = shared.all(|step| {
             let Step { key, .. } = step;
             let is_permitted = if step.is_write() { grant.writes(key) } else { grant.reads(key) };
             is_permitted && !(self.is_over_quota && step.stores())
         });
         if let Some(per_second) = grant.bytes.filter(|_| is_admitted) {
-            let bytes: usize = steps.iter().filter(|it| it.is_write()).map(Step::bytes).sum();
+            let bytes: usize = steps.filter(|it| it.is_write()).map(Step::bytes).sum();
             self.used.bytes.add(clock::now(), bytes as u64, per_second);
         }
         is_admitted

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Command, LinkPurpose, Outcome, Reply, ScriptResult, TransactionReport,
+    Command, FromExecutor, LinkPurpose, Outcome, Reply, ScriptResult, TransactionReport,
 };
 use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::Span;
@@ -36,6 +36,8 @@ pub struct WorkerMetrics {
     requests: [AtomicU64; Command::NAMES.len()],
     answers: [AtomicU64; Reply::NAMES.len()],
     scripts: [AtomicU64; ScriptResult::NAMES.len()],
+    script_exchanges: AtomicU64,
+    script_mispredictions: AtomicU64,
     latencies: [LatencyHistogram; Command::NAMES.len()],
     slow_requests: [AtomicU64; Command::NAMES.len()],
     pub usage: ClientUsage,
@@ -86,6 +88,11 @@ impl WorkerMetrics {
             add(&self.scripts[result.name_index()], 1);
         }
         self.activity.counters.on_reply(answer);
+    }
+
+    pub fn on_executor_message(&self, message: &FromExecutor) {
+        add(&self.script_exchanges, 1);
+        add(&self.script_mispredictions, matches!(message, FromExecutor::Mispredicted).into());
     }
 
     /// Records the latency of a request. `operation` is an index in `Command::NAMES`.
@@ -192,6 +199,16 @@ impl MetricsSource for ServerMetrics {
         let scripts =
             rows(&ScriptResult::NAMES, "result", &|kind| self.sum(|it| &it.scripts[kind]));
         sheet.counters("scripts", "Requests to run scripts next to a primary, by result", scripts);
+        sheet.counter(
+            "script_exchanges",
+            "Messages from script executors",
+            self.sum(|it| &it.script_exchanges),
+        );
+        sheet.counter(
+            "script_mispredictions",
+            "Scripts that ran again because a result was not as their executor had assumed",
+            self.sum(|it| &it.script_mispredictions),
+        );
         let slow =
             rows(&Command::NAMES, "operation", &|kind| self.sum(|it| &it.slow_requests[kind]));
         sheet.counters("slow_requests", "Requests that took at least `slow_request`", slow);

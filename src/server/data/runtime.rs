@@ -136,7 +136,7 @@ impl WorkerRuntime {
             clients: BTreeMap::new(),
             logins: BTreeMap::new(),
             calls: OutboundCalls::default(),
-            executors: ScriptExecutors::new(0),
+            executors: ScriptExecutors::new(0, Arc::default()),
             meta: None,
             wanted: BTreeMap::new(),
             unreachable: BTreeSet::new(),
@@ -150,7 +150,7 @@ impl WorkerRuntime {
     /// Sets the driver, and copies the worker's identity and view.
     pub fn begin(&mut self, driver: &WorkerDriver, machine: &Worker, executors: usize) {
         self.driver = Some(driver.clone());
-        self.executors = ScriptExecutors::new(executors);
+        self.executors = ScriptExecutors::new(executors, self.metrics.clone());
         if let Some(member) = machine.member() {
             self.engine.set_incarnation(member.incarnation);
             self.member = Some(member);
@@ -272,13 +272,13 @@ impl WorkerRuntime {
         message: ToExecutor,
         inputs: &mut VecDeque<WorkerInput>,
     ) {
-        let ToExecutor::Run(program) = message else { return self.executors.forward(run, message) };
+        let ToExecutor::Run(start) = message else { return self.executors.forward(run, message) };
         let client = self.clients.get(&run.client).zip(self.logins.get(&run.client).cloned());
         let authorizer =
             client.map(|(it, logins)| self.context.access.authorizer(it.identity(), logins));
         let is_started =
             self.driver.as_ref().zip(authorizer).is_some_and(|(driver, authorizer)| {
-                self.executors.start(driver, run, program, authorizer)
+                self.executors.start(driver, run, start, authorizer)
             });
         if !is_started {
             let message = FromExecutor::Ended(ScriptResult::Declined(DeclineReason::Unavailable));

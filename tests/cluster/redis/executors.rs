@@ -164,6 +164,26 @@ fn a_declined_script_takes_effect_once_in_the_sidecar() {
 }
 
 #[test]
+fn a_failed_command_ends_its_script_although_its_reply_is_discarded() {
+    const SCRIPT: &str = "redis.call('rpush', KEYS[1], 'first')
+        redis.pcall('incr', KEYS[1])
+        pcall(function() redis.call('hset', KEYS[1], 'a', 1); redis.call('del', KEYS[1]) end)
+        redis.call('rpush', KEYS[1], 'second')
+        redis.call('lset', KEYS[1], 7, 'out of range')
+        redis.call('del', KEYS[1])";
+    let (_cluster, sidecar, port) = start(one_server(1));
+    let mut redis = sidecar.connect();
+    wait::until("a script that an executor has run twice", TIMEOUT, || {
+        let before = [counter(port, "script_mispredictions_total"), scripts(port, "finished")];
+        let replies = [redis.ask(&["DEL", "list"]), redis.ask(&["EVAL", SCRIPT, "1", "list"])];
+        assert_error(&replies[1], "ERR index out of range script: on @user_script:5.");
+        assert_eq!(redis.ask_line("LRANGE list 0 -1"), Array(vec![text("first"), text("second")]));
+        let after = [counter(port, "script_mispredictions_total"), scripts(port, "finished")];
+        (after == before.map(|count| count + 1)).then_some(()).ok_or(format!("{after:?}"))
+    });
+}
+
+#[test]
 fn time_stands_still_in_an_executor() {
     let (_cluster, sidecar, port) = start(one_server(1));
     let (mut redis, mut variant) = (sidecar.connect(), 0);

@@ -168,6 +168,41 @@ fn undeclared_keys_are_read_as_they_are() {
 }
 
 #[test]
+fn discarded_deletes_report_only_the_keys_that_existed() {
+    let (_cluster, sidecar) = super::start_sidecar(4, &["--timeout", "60s"]);
+    let (mut redis, mut watcher) = (sidecar.connect(), sidecar.connect());
+    watcher.ask(&["SUBSCRIBE", "__keyevent@0__:del"]);
+    // With an argument, the script uses two keys again that it has deleted without reading them.
+    let script = "for index = 1, 300 do redis.call('del', 'k' .. index) end
+        return ARGV[1] and {redis.call('incr', 'k200'), redis.call('incr', 'k201')}";
+    for arguments in [&[][..], &["again"]] {
+        redis.pipeline(&["SET k200 7", "DEL k201"]);
+        let reply = redis.ask(&[&["EVAL", script, "0"], arguments].concat());
+        assert_eq!(reply == Array(vec![Integer(1), Integer(1)]), !arguments.is_empty());
+        let Array(message) = watcher.receive() else { panic!("a message is an array") };
+        assert_eq!(message[2], super::text("k200"));
+        assert_eq!(redis.ask(&["DBSIZE"]), Integer(2 * arguments.len() as i64));
+    }
+}
+
+#[test]
+fn the_many_pops_of_a_script_leave_the_other_elements() {
+    let (_cluster, sidecar) = super::start_sidecar(1, &["--timeout", "60s"]);
+    let (mut redis, mut watcher) = (sidecar.connect(), sidecar.connect());
+    // Without declared keys, it runs in the sidecar.
+    let script = "for index = 1, 3000 do redis.call('rpush', 'list', index) end
+        for index = 1, 1000 do assert(redis.call('lpop', 'list') == tostring(index)) end
+        redis.call('rpush', 'list', 'last')
+        for index = 1, 1000 do redis.call('rpop', 'list') end
+        for index = 1, 998 do redis.call('lpop', 'list') end";
+    redis.ask(&["EVAL", script, "0"]);
+    watcher.ask(&["SUBSCRIBE", "__keyspace@0__:list"]);
+    let popped = redis.ask(&["EVAL", "return redis.call('rpop', 'list', 9)", "0"]);
+    assert_eq!(popped, super::texts(&["2001", "2000", "1999"]));
+    assert_eq!(watcher.receive(), super::texts(&["message", "__keyspace@0__:list", "rpop"]));
+}
+
+#[test]
 fn a_script_may_expire_and_delete_more_than_it_could_read() {
     let (_cluster, _sidecar, mut redis) =
         start_connected(1, &["--timeout", "60s", "--resp-transaction-size", "40MiB"]);

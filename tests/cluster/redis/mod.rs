@@ -7,6 +7,7 @@
 mod blocking;
 mod caching;
 mod channels;
+mod costs;
 mod databases;
 mod dumps;
 mod eviction;

@@ -1,9 +1,11 @@
 //! Goal: whatever its executor does, a script sees one state and logs at most one entry (rule 68).
 //! Method: the test is the executor, in virtual time.
 
+use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
+use tandem_protocol::collections::{ENCODED_HEADERS, Operation, OperationReply};
 use tandem_protocol::message::{
     Action, Condition, DeclineReason, FromExecutor, Only, SCRIPT_KEYS_MAX, ScriptCall,
-    ScriptResult, StepBoundary, StepResult, ToExecutor, Ttl,
+    ScriptResult, ScriptStep, StepBoundary, StepResult, ToExecutor, Ttl,
 };
 use tandem_protocol::system::RESERVED_PREFIX;
 use tandem_replication::effect::ScriptRun;
@@ -34,9 +36,9 @@ fn start(node: &mut Node, declared: &Key, call: ScriptCall) -> (Sent, ScriptRun)
 /// Returns the step's result, or `None` if the primary has cancelled the run.
 fn run_step(node: &mut Node, run: ScriptRun, step: Step) -> Option<StepResult> {
     let boundary = StepBoundary::Command;
-    node.answer_as_executor(run, FromExecutor::Steps { steps: vec![step], boundary });
+    node.answer_as_executor(run, FromExecutor::Steps(vec![ScriptStep { boundary, step }]));
     match node.to_executors.remove(0) {
-        (_, ToExecutor::Results(mut results)) => results.pop(),
+        (_, ToExecutor::Results(mut answer)) => answer.results.pop(),
         message => {
             assert_eq!(message, (run, ToExecutor::Cancel));
             None
@@ -68,6 +70,28 @@ fn writes_wait_for_a_script_and_reads_do_not_see_it() {
     finish(&mut node, run);
     assert_eq!(result_of(&mut node, sent), (FINISHED, true));
     assert_eq!(node.stored(&b), Some("plain".into()));
+}
+
+#[test]
+fn the_pops_of_one_script_encode_the_header_once() {
+    let (mut node, list) = (Node::new(), key(0, 0));
+    let step = |operation| Step::collection(list.clone(), &Operation::List(operation));
+    let elements = (0..1_000).map(|number| Key::from(number.to_string())).collect();
+    node.call(standalone(batch([step(ListOperation::push(ListEnd::Right, elements))])));
+    let before = ENCODED_HEADERS.get();
+    let (sent, run) = start(&mut node, &list, CALL);
+    let pop = step(ListOperation::Pop { end: ListEnd::Left, count: 1 });
+    for _ in 0..100 {
+        run_step(&mut node, run, pop.clone()).expect("the script continues");
+    }
+    finish(&mut node, run);
+    assert_eq!((result_of(&mut node, sent).0, ENCODED_HEADERS.get() - before), (FINISHED, 1));
+    let (_, run) = start(&mut node, &list, CALL);
+    let Some(StepResult::Collection(reply, _)) = run_step(&mut node, run, pop) else {
+        panic!("the key is a list");
+    };
+    let expected = OperationReply::List(ListReply::Elements(vec!["100".into()]));
+    assert_eq!(reply.decode(), Some(expected));
 }
 
 #[test]

@@ -91,6 +91,12 @@ fn a_full_server_accepts_pops_and_deletes_and_refuses_pushes() {
     node.input(WorkerInput::Space { space });
     let push = on_list(ListOperation::push(ListEnd::Right, elements(0..1)));
     assert!(matches!(node.call(push), Reply::Refused(Refusal::Full { .. })));
+    // A refused step on a new key, and one after a step that has left its collection open.
+    let create = list_step(&key(0, 1), ListOperation::push(ListEnd::Right, elements(0..1)));
+    for steps in [vec![create.clone(); 2], vec![list_step(&list(), pop(1)), create.clone(), create]]
+    {
+        assert!(matches!(node.call(standalone(steps)), Reply::Refused(Refusal::Full { .. })));
+    }
     assert_eq!(list_reply(node.call(on_list(pop(10)))), Some(ListReply::Elements(elements(0..10))));
     let trim = ListOperation::Trim { start: 50, stop: -1 };
     assert_eq!(list_reply(node.call(on_list(trim))), Some(ListReply::Done));

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use tandem_os::clock;
 use tandem_protocol::collections::{
     CollectionChange, CollectionId, CollectionLimits, EncodedOperation, ExecutionContext, KeyEvent,
-    Operation, PageNumber, PageSource, Stop, WorkSlice,
+    OpenCollection, Operation, PageNumber, PageSource, Stop, WorkSlice,
 };
 use tandem_protocol::evaluate::{
-    FinishedOperation, KeyView, StepError, StepEvaluator, WorkingKey, start_operation,
+    FinishedOperation, KeyView, StepError, StepEvaluator, WorkingKey, continue_collection,
+    start_operation,
 };
 use tandem_protocol::message::{
-    Action, KeyMetadata, Only, Refusal, StepAction, StepResult, Ttl, Update, UpdateOutcome, When,
+    Action, KeyMetadata, Only, Refusal, STEP_PAGES_MAX, StepAction, StepResult, Ttl, Update,
+    UpdateOutcome, When,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{LeaseId, ValueKind};
@@ -20,13 +22,14 @@ use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
 use super::events::BufferedEvents;
 use super::hints::PageHint;
+use super::replay::CollectionReplay;
 use crate::api::answers::Item;
 
 /// The loss epoch in the IDs of collections that exist only in a transaction.
 const LOCAL_COLLECTIONS: u64 = u64::MAX;
 
-/// The commit splits a larger operation, so that it fits in a request (rule 61).
-const OPERATION_BYTES_MAX: usize = 256 << 10;
+/// Without reading ahead, popping 100,000 jobs in one script takes 3,000 round trips.
+const READ_AHEAD_BYTES_MAX: usize = 128 << 10;
 
 /// The memory of a step or of a key, apart from its bytes.
 pub(super) const ITEM_OVERHEAD_BYTES: usize = 128;
@@ -140,6 +143,8 @@ pub(super) struct BufferedKey {
     pub(super) hint: PageHint,
     /// The key's steps up to its latest move are in `BufferedTransaction::moves`.
     has_moved: bool,
+    /// The commit deletes the key if it exists. It was not read, and no step may use it.
+    pub(super) is_deleted_unread: bool,
     /// The stored key whose pages the latest collection that was moved in has.
     moved_from: Option<Box<(Key, KeyRead)>>,
 }
@@ -150,14 +155,6 @@ pub(super) enum StepObstacle {
     Pages(Vec<PageNumber>),
     /// The operation reads more than its limits allow.
     Limits,
-}
-
-/// The steps that have changed a collection, and the pages that they have changed locally.
-#[derive(Clone, Debug, Default)]
-struct CollectionReplay {
-    steps: Vec<StepAction>,
-    bytes: usize,
-    pages: BTreeMap<(CollectionId, PageNumber), Option<Value>>,
 }
 
 impl PageSource for BufferedKey {
@@ -222,6 +219,12 @@ impl From<KeyRead> for BufferedKey {
 }
 
 impl BufferedKey {
+    pub(super) fn deleted_unread() -> BufferedKey {
+        let mut key = BufferedKey { is_deleted_unread: true, ..BufferedKey::default() };
+        key.write(&Action::Delete, &Change::Delete);
+        key
+    }
+
     pub(super) fn is_written(&self) -> bool {
         self.write.is_some()
     }
@@ -340,7 +343,7 @@ impl BufferedKey {
     pub(super) fn end_transaction(&mut self, number: u32) {
         let steps = self.changing_steps(true);
         self.ended.extend(steps.into_iter().map(|it| (number, it)));
-        self.replay.iter_mut().for_each(|it| it.steps.clear());
+        self.replay.iter_mut().for_each(|it| it.clear_steps());
         if let Some(write) = &mut self.write {
             (write.keeps_expiration, write.increase, write.has_ended) = (true, Some(0), true);
         }
@@ -374,6 +377,17 @@ impl BufferedKey {
         action: &StepAction,
         limits: CollectionLimits,
     ) -> Result<StepResult, StepObstacle> {
+        self.step_on_open(action, limits, None)
+    }
+
+    /// Like `step`. With `open`, an operation continues that collection, and may leave it open. The
+    /// key's header is then empty until `complete_collection`.
+    pub(super) fn step_on_open(
+        &mut self,
+        action: &StepAction,
+        limits: CollectionLimits,
+        open: Option<&mut Option<Arc<OpenCollection>>>,
+    ) -> Result<StepResult, StepObstacle> {
         // The evaluator cannot compare a paged string, because its row is only a header.
         if self.kind() == ValueKind::PagedString
             && let StepAction::Update { update, operand }
@@ -388,7 +402,7 @@ impl BufferedKey {
             };
         }
         match evaluator(limits.element_bytes_max)
-            .step(self, action, |key, it| key.execute(it, limits))
+            .step(self, action, |key, it| key.execute(it, limits, open))
         {
             // As in `metadata`, a transaction reports no revisions.
             Ok(StepResult::Collection(reply, _)) => Ok(StepResult::Collection(reply, None)),
@@ -409,6 +423,7 @@ impl BufferedKey {
         &self,
         operation: &EncodedOperation,
         limits: CollectionLimits,
+        open: Option<&mut Option<Arc<OpenCollection>>>,
     ) -> Result<FinishedOperation, StepError> {
         let steps = self.ended.len() + self.replay.as_ref().map_or(0, |it| it.steps.len());
         let unused_id = CollectionId {
@@ -417,20 +432,50 @@ impl BufferedKey {
             ..CollectionId::default()
         };
         let context = ExecutionContext { pages: self, unused_id, limits };
-        let mut execution = start_operation(self, operation)?;
+        let mut execution = match open.as_deref() {
+            Some(Some(collection)) => continue_collection(collection.clone(), operation)?,
+            _ => start_operation(self, operation)?,
+        };
+        if open.is_some() {
+            execution.allow_open();
+        }
         loop {
             let resumed = execution.resume(context, &mut WorkSlice::new(u64::MAX));
             if let Some(executed) = resumed.map_err(StepError::Stopped)? {
+                if let Some(open) = open.filter(|_| executed.change.is_some()) {
+                    *open = execution.take_open().map(Arc::new);
+                }
                 return Ok((execution, executed));
             }
+        }
+    }
+
+    /// Supplies the header and the pages of the changes that have left the collection open.
+    pub(super) fn complete_collection(&mut self, change: CollectionChange) {
+        let CollectionChange { header, id, pages, .. } = change;
+        if let Some((write, replay)) = self.write.as_mut().zip(self.replay.as_mut()) {
+            write.value = header.map(|(_, header)| header);
+            replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
+        }
+    }
+
+    /// A queue is consumed in the order of its page numbers. If a missing page follows one that was
+    /// read, this reads ahead by as much as was read so far.
+    pub(super) fn add_following_pages(&self, missing: &mut Vec<PageNumber>) {
+        if let (Some(read), None, &[page]) = (&self.read, &self.moved_from, &missing[..])
+            && read.pages.contains_key(&page.wrapping_sub(1))
+        {
+            let count = read.pages.len();
+            let count = count.min(count * READ_AHEAD_BYTES_MAX / read.page_bytes.max(1));
+            let following = (1..STEP_PAGES_MAX as u64).take(count).map(|it| page.wrapping_add(it));
+            missing.extend(following.filter(|page| !read.pages.contains_key(page)));
         }
     }
 
     /// The replay, which starts with the delete that is buffered so far, if there is one.
     fn start_replay(&mut self) -> &mut CollectionReplay {
         let steps = if self.has_replay() { Vec::new() } else { self.steps(false) };
-        self.replay
-            .get_or_insert_with(|| Box::new(CollectionReplay { steps, ..Default::default() }))
+        self.replay.get_or_insert_with(|| Box::new(CollectionReplay::new(steps)))
     }
 
     /// The steps of the current transaction. Unless `is_batch`, a string has at most one update.
@@ -515,6 +560,7 @@ impl BufferedKey {
                 // An earlier merged transaction may have created or deleted the key.
                 _ if self.has_earlier_steps() => Action::UNCONDITIONAL_DELETE,
                 Some(KeyRead { item: Some(_), .. }) => Action::Delete,
+                None if self.is_deleted_unread => Action::Delete,
                 Some(_) if self.events.as_slice().is_empty() => return Vec::new(),
                 // A key that was created and deleted again has changed, as far as `WATCH` is
                 // concerned.
@@ -630,26 +676,12 @@ impl WorkingKey for BufferedKey {
             increase: None,
             has_ended: false,
         };
-        let replayed = cheaper.map_or_else(|| operation.clone(), |it| it.encode());
-        let large = (replayed.bytes() > OPERATION_BYTES_MAX).then(|| replayed.decode()).flatten();
-        let is_split = large.is_some();
-        let replay = self.start_replay();
-        replay.bytes += ITEM_OVERHEAD_BYTES + replayed.bytes();
-        match large {
-            Some(large) => {
-                let pieces = large.split(OPERATION_BYTES_MAX).into_iter();
-                replay.steps.extend(pieces.map(|piece| StepAction::Collection(piece.encode())));
-            }
-            None => replay.steps.push(StepAction::Collection(replayed)),
-        }
-        replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
+        self.start_replay().pages.extend(pages.into_iter().map(|(at, page)| ((id, at), page)));
         self.write = Some(write);
         self.events.note(events);
         self.events.has_taken_elements |= decoded.takes_elements();
-        if is_split {
-            // Each piece would add an event of its own.
-            let events = StepAction::Describe(self.events.as_slice().to_vec());
-            self.start_replay().steps.push(events);
+        if let Some(replay) = &mut self.replay {
+            replay.push(operation, decoded, cheaper, self.events.as_slice());
         }
         Ok(())
     }

@@ -14,14 +14,17 @@ pub(crate) mod guesses;
 pub(crate) mod hints;
 pub(crate) mod memory;
 mod reads;
+mod replay;
 mod reservation;
 pub(crate) mod retry;
 mod single_set;
 pub(crate) mod steps;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tandem_protocol::collections::OpenCollection;
 use tandem_protocol::merged::mark_merged;
 use tandem_protocol::message::{
     Action, Batch, Condition, Only, Refusal, Requirement, Step, StepResult, TRANSACTION_KEYS_MAX,
@@ -36,6 +39,7 @@ use self::hints::PageHint;
 use self::memory::TransactionMemory;
 use self::reads::{KeyReader, KeyReads, ReadTally};
 use self::reservation::KeyReservation;
+use self::steps::ReserveUse;
 use super::batches::BatchOutcome;
 use super::staged;
 use crate::Commit;
@@ -82,8 +86,10 @@ pub struct BufferedTransaction {
     command: u64,
     /// A write exceeded a size limit and is missing, so the other writes must not be committed.
     is_oversized: bool,
-    /// Its writes may use the reserve of a full server or namespace (rule 16).
-    may_use_reserve: bool,
+    reserve: ReserveUse,
+    /// The latest collection that has changed, if its changes are not encoded yet.
+    open: Option<(Key, Arc<OpenCollection>)>,
+    keeps_collections_open: bool,
     /// The number of the current one among the transactions that share this commit (rule 58).
     merged: u32,
 }
@@ -139,7 +145,9 @@ impl Engine<'_> {
             memory: TransactionMemory::new(self),
             command: 0,
             is_oversized: false,
-            may_use_reserve: false,
+            reserve: ReserveUse::default(),
+            open: None,
+            keeps_collections_open: false,
             merged: 0,
         }
     }
@@ -206,6 +214,7 @@ impl BufferedTransaction {
         self.moves = Vec::new();
         self.written_bytes = 0;
         self.is_oversized = false;
+        (self.reserve, self.open) = Default::default();
         self.keys.retain(|_, buffered| {
             buffered.discard_write();
             buffered.read.is_some()
@@ -454,7 +463,7 @@ impl BufferedTransaction {
     /// queue (rule 16). A producer must not pass with the consumers whose commit it shares.
     fn as_draining(&self, batch: &Batch) -> Option<Batch> {
         let is_consumer = || self.keys.values().any(|key| key.events.has_taken_elements);
-        if self.merged > 0 || !(self.may_use_reserve || is_consumer()) {
+        if self.merged > 0 || !(self.reserve.is_allowed() || is_consumer()) {
             return None;
         }
         let stored =

@@ -4,11 +4,14 @@
 //! and tries again. A script can therefore use it from within its interpreter.
 
 use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use tandem_protocol::collections::{CollectionSummary, OperationAccess, PageNumber, ValueKind};
+use tandem_protocol::collections::{
+    CollectionSummary, OperationAccess, PageNumber, ValueKind, WorkSlice,
+};
 use tandem_protocol::evaluate::WorkingKey;
 use tandem_protocol::message::{
     Action, Batch, Condition, KeyMetadata, Only, Outcome, Refusal, Reply, STEP_PAGES_MAX, Step,
@@ -56,6 +59,24 @@ pub struct WrittenKey<'a> {
     pub existed: Option<bool>,
 }
 
+/// Whether all steps that add data may use the reserve of a full server or namespace (rule 16).
+#[derive(Clone, Copy, Default)]
+pub(super) struct ReserveUse {
+    is_allowed_now: bool,
+    /// `None` until a step adds data.
+    is_allowed_so_far: Option<bool>,
+}
+
+impl ReserveUse {
+    fn on_store(&mut self) {
+        *self.is_allowed_so_far.get_or_insert(true) &= self.is_allowed_now;
+    }
+
+    pub(super) fn is_allowed(self) -> bool {
+        self.is_allowed_so_far == Some(true)
+    }
+}
+
 impl BufferedTransaction {
     /// Starts a command. `StepAction::Describe` replaces only the events of its own command.
     pub fn start_command(&mut self) {
@@ -71,14 +92,46 @@ impl BufferedTransaction {
         self.merged += 1;
     }
 
-    /// Lets a full server or namespace accept the commit, like that of a consumer (rule 16).
-    pub fn allow_reserve(&mut self) {
-        self.may_use_reserve = true;
+    /// Sets whether the following steps may add data to a full server or namespace (rule 16).
+    pub fn allow_reserve(&mut self, is_allowed: bool) {
+        self.reserve.is_allowed_now = is_allowed;
+    }
+
+    /// Lets consecutive operations on a collection share its encoding. Until `close_collection`,
+    /// the caller may only evaluate steps, fetch their data, and move collections.
+    pub fn keep_collections_open(&mut self) {
+        self.keeps_collections_open = true;
+    }
+
+    pub fn close_collection(&mut self) {
+        self.keeps_collections_open = false;
+        self.encode_open_collection();
+    }
+
+    fn encode_open_collection(&mut self) {
+        if let Some((key, collection)) = self.open.take()
+            && let Some(buffered) = self.keys.get_mut(&key)
+        {
+            let change = Arc::unwrap_or_clone(collection).close(&mut WorkSlice::new(u64::MAX));
+            buffered.complete_collection(change);
+        }
     }
 
     /// Makes the commit fail as a whole, because a write has exceeded a size limit.
     pub fn exceed_size_limit(&mut self) {
         self.is_oversized = true;
+    }
+
+    /// Deletes a key that was not read, and leaves it to the commit to find whether it exists. The
+    /// caller must `restart` before a step uses the key, because its events would be unknown.
+    pub fn delete_unread(&mut self, key: Key) {
+        self.written_bytes += ITEM_OVERHEAD_BYTES + key.len();
+        self.keys.insert(key, BufferedKey::deleted_unread());
+    }
+
+    #[must_use]
+    pub fn has_deleted_unread(&self, key: &Key) -> bool {
+        self.keys.get(key).is_some_and(|buffered| buffered.is_deleted_unread)
     }
 
     /// Evaluates a step on the transaction's state, and buffers its changes.
@@ -105,6 +158,13 @@ impl BufferedTransaction {
             return Err(MissingData::Key(key.clone()));
         }
         self.try_reserve_for(action)?;
+        if step.stores() {
+            self.reserve.on_store();
+        }
+        let is_operation = matches!(action, StepAction::Collection(_));
+        if self.open.as_ref().is_some_and(|(open, _)| (open == key) != is_operation) {
+            self.encode_open_collection();
+        }
         let limits = self.collection_limits();
         let buffered = self.keys.entry(key.clone()).or_default();
         if buffered.lacks_value() && needs_value(action) {
@@ -116,7 +176,14 @@ impl BufferedTransaction {
         };
         let size_before = size(buffered);
         buffered.events.enter_command(self.command);
-        let result = buffered.step(action, limits);
+        let result = if is_operation && self.keeps_collections_open {
+            let mut open = self.open.take().map(|(_, collection)| collection);
+            let result = buffered.step_on_open(action, limits, Some(&mut open));
+            self.open = open.map(|collection| (key.clone(), collection));
+            result
+        } else {
+            buffered.step(action, limits)
+        };
         self.written_bytes = (self.written_bytes + size(buffered)).saturating_sub(size_before);
         match result {
             Ok(result) => {
@@ -124,7 +191,10 @@ impl BufferedTransaction {
                 Ok(result)
             }
             Err(StepObstacle::Limits) => Err(MissingData::Limits),
-            Err(StepObstacle::Pages(pages)) => {
+            Err(StepObstacle::Pages(mut pages)) => {
+                if step.is_write() && !step.stores() {
+                    buffered.add_following_pages(&mut pages);
+                }
                 // If the collection changes before its pages are read, a retry needs this hint.
                 if !step.is_write() {
                     self.note_operation(step);
@@ -254,6 +324,8 @@ impl BufferedTransaction {
     /// # Panics
     /// If the transaction has not used `from`.
     pub fn move_collection(&mut self, from: &Key, to: &Key) {
+        self.encode_open_collection();
+        self.reserve.on_store();
         let mut source = self.keys.remove(from).expect("the caller has checked the key's type");
         let target = self.keys.entry(to.clone()).or_default();
         for (key, buffered) in [(from, &mut source), (to, &mut *target)] {

@@ -84,9 +84,15 @@ mod tests {
     fn eviction_spares_loaded_and_recently_used_scripts() {
         for (bytes, fitting) in [(1, SCRIPTS_MAX), (1 << 20, CACHE_BYTES_MAX >> 20)] {
             let (source, writes) = (vec![b' '; bytes].into(), DeclaredWriteMode::Undeclared);
-            let (digest, bytecode) = Default::default();
-            let program =
-                Arc::new(CompiledScript { source, digest, bytecode, writes, is_library: false });
+            let (digest, bytecode, statements) = Default::default();
+            let program = Arc::new(CompiledScript {
+                source,
+                digest,
+                bytecode,
+                statements,
+                writes,
+                is_library: false,
+            });
             let mut cache = ScriptCache::default();
             cache.insert("loaded", program.clone(), CachedScriptOrigin::Load);
             cache.insert("used", program.clone(), CachedScriptOrigin::Eval);

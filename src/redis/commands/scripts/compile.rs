@@ -15,6 +15,7 @@ use tandem_os::clock::ThreadClock;
 
 use super::limits::ScriptLimits;
 use super::share::ScriptShare;
+use super::statements::StatementLines;
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
 
@@ -40,6 +41,7 @@ pub struct CompiledScript {
     pub source: Bytes,
     pub digest: String,
     pub bytecode: Vec<u8>,
+    pub statements: StatementLines,
     pub writes: DeclaredWriteMode,
     /// The program registers functions.
     pub is_library: bool,
@@ -66,7 +68,15 @@ pub fn compile_library(
     let bytecode = compile_body(body, LIBRARY_CHUNK_NAME, share)
         .map_err(|cause| RespReply::error(format!("ERR Error compiling function: {cause}")))?;
     let writes = DeclaredWriteMode::Possible;
-    Ok(CompiledScript { digest: digest(code), source, bytecode, writes, is_library: true })
+    let statements = StatementLines::of(&bytecode);
+    Ok(CompiledScript {
+        digest: digest(code),
+        source,
+        bytecode,
+        statements,
+        writes,
+        is_library: true,
+    })
 }
 
 /// The SHA-1 digest that names a script.
@@ -89,7 +99,15 @@ pub fn compile(source: &[u8], share: Option<&ScriptShare>) -> Result<CompiledScr
     let bytecode = compile_body(body, CHUNK_NAME, share).map_err(|cause| {
         RespReply::error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
-    Ok(CompiledScript { digest: digest(&source), source, bytecode, writes, is_library: false })
+    let statements = StatementLines::of(&bytecode);
+    Ok(CompiledScript {
+        digest: digest(&source),
+        source,
+        bytecode,
+        statements,
+        writes,
+        is_library: false,
+    })
 }
 
 fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {

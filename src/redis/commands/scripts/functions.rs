@@ -1,6 +1,7 @@
 //! `FUNCTION`: procedures on the key that holds a user's libraries (rule 72).
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_client::Ttl;
@@ -18,7 +19,6 @@ use crate::commands::{
 };
 use crate::resp::reply::RespReply;
 
-/// Each command runs the top level of all libraries.
 const LIBRARIES_MAX: usize = 1_000;
 
 const HELP: &[&str] = &[
@@ -145,9 +145,21 @@ fn list_options(options: &[Bytes]) -> Result<FunctionAction, RespReply> {
 
 impl FunctionProcedure {
     pub fn run(&self, keys: &mut dyn StepExecutor, load: LibraryLoader) -> ProcedureResult {
-        let value = keys.get(&self.key)??.unwrap_or_default();
+        let mut value = keys.get(&self.key)??.unwrap_or_default();
+        let reply = self.apply(keys, &mut value, load);
+        self.scope.user.scripts.share.libraries.lock().retain_stored(&value);
+        reply
+    }
+
+    /// `value` is the stored value, before and afterwards.
+    fn apply(
+        &self,
+        keys: &mut dyn StepExecutor,
+        value: &mut Bytes,
+        load: LibraryLoader,
+    ) -> ProcedureResult {
         let read = || {
-            stored::decode(&value)
+            stored::decode(value)
                 .ok_or_else(|| error("the stored functions are invalid; use FUNCTION FLUSH"))
         };
         let libraries = || {
@@ -176,27 +188,31 @@ impl FunctionProcedure {
             }
             FunctionAction::Flush => (Vec::new(), RespReply::OK),
             FunctionAction::List { pattern, has_code } => {
-                let matches = |library: &Library| {
+                let matches = |library: &Arc<Library>| {
                     let name = library.name.to_ascii_lowercase();
                     pattern.as_ref().is_none_or(|it| glob::matches(&it.to_ascii_lowercase(), &name))
                 };
                 let libraries = libraries()?;
                 let listed = libraries.into_iter().filter(matches);
-                return Ok(RespReply::array(listed.map(|it| describe(it, *has_code))));
+                return Ok(RespReply::array(
+                    listed.map(|it| describe(Arc::unwrap_or_clone(it), *has_code)),
+                ));
             }
-            FunctionAction::Dump => return Ok(RespReply::Bulk(stored::to_payload(&value))),
+            FunctionAction::Dump => return Ok(RespReply::Bulk(stored::to_payload(value))),
             FunctionAction::Stats => {
                 return Ok(stats(&libraries()?));
             }
         };
-        match stored::encode(&codes) {
-            changed if changed == value => {}
-            changed if changed.is_empty() => keys.delete(&self.key)?,
-            changed if changed.len() > stored::FUNCTIONS_BYTES_MAX / 2 => {
+        let changed = stored::encode(&codes);
+        match changed.len() {
+            _ if changed == *value => {}
+            0 => keys.delete(&self.key)?,
+            length if length > stored::FUNCTIONS_BYTES_MAX / 2 => {
                 return Ok(error("the libraries would exceed the limit of 8 MiB"));
             }
-            changed => keys.put(&self.key, changed, Ttl::Endless)?,
+            _ => keys.put(&self.key, changed.clone(), Ttl::Endless)?,
         }
+        *value = changed;
         Ok(reply)
     }
 
@@ -225,9 +241,9 @@ impl FunctionProcedure {
         }
         let mut names = BTreeSet::new();
         for code in &codes {
-            for Function { name, .. } in load(code, &self.scope.user.scripts.share)?.functions {
+            for Function { name, .. } in &load(code, &self.scope.user.scripts.share)?.functions {
                 if !names.insert(name.to_ascii_lowercase()) {
-                    return Err(error(&format!("Function {} already exists", quoted(&name))));
+                    return Err(error(&format!("Function {} already exists", quoted(name))));
                 }
             }
         }
@@ -257,7 +273,7 @@ fn describe(library: Library, has_code: bool) -> RespReply {
     RespReply::fields(fields.into_iter().chain(code))
 }
 
-fn stats(libraries: &[Library]) -> RespReply {
+fn stats(libraries: &[Arc<Library>]) -> RespReply {
     let functions: usize = libraries.iter().map(|library| library.functions.len()).sum();
     let counts = RespReply::fields([
         ("libraries_count", RespReply::Integer(libraries.len() as i64)),

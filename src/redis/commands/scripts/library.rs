@@ -20,7 +20,7 @@ use crate::resp::reply::RespReply;
 const COPY_AGE_MAX: Span = Span::from_millis(1_000);
 
 /// Compiles a library, and runs it to learn its functions.
-pub type LibraryLoader = fn(&Bytes, &ScriptShare) -> Result<Library, RespReply>;
+pub type LibraryLoader = fn(&Bytes, &ScriptShare) -> Result<Arc<Library>, RespReply>;
 
 #[derive(Clone, Debug)]
 pub struct Library {
@@ -34,6 +34,28 @@ pub struct Function {
     pub name: Bytes,
     pub description: Option<Bytes>,
     pub flags: Vec<Bytes>,
+}
+
+/// The libraries whose top level has run, by their code. A `FUNCTION` command needs all of them.
+#[derive(Default)]
+pub struct LoadedLibraries {
+    by_code: HashMap<Bytes, Arc<Library>>,
+}
+
+impl LoadedLibraries {
+    pub fn get(&self, code: &Bytes) -> Option<Arc<Library>> {
+        self.by_code.get(code).cloned()
+    }
+
+    pub fn insert(&mut self, library: Arc<Library>) {
+        self.by_code.insert(library.program.source.clone(), library);
+    }
+
+    /// Forgets all libraries but those in the stored `value`.
+    pub fn retain_stored(&mut self, value: &Bytes) {
+        let codes = tandem_rdb::functions::decode(value).unwrap_or_default();
+        self.by_code = codes.iter().filter_map(|code| self.by_code.remove_entry(code)).collect();
+    }
 }
 
 impl Function {
@@ -163,14 +185,16 @@ impl FunctionCache {
         self.copy.read().value == value
     }
 
-    pub fn replace(&self, value: Bytes, libraries: Vec<Result<Library, RespReply>>) {
+    pub fn replace(&self, value: Bytes, libraries: Vec<Result<Arc<Library>, RespReply>>) {
         let mut copy = self.copy.write();
         copy.value = value;
         copy.by_name.clear();
         copy.has_invalid_library = libraries.iter().any(Result::is_err);
-        for Library { program, functions, .. } in libraries.into_iter().flatten() {
-            let entry = |it: Function| (it.name.to_ascii_lowercase(), (program.clone(), it));
-            copy.by_name.extend(functions.into_iter().map(entry));
+        for library in libraries.into_iter().flatten() {
+            let entry = |it: &Function| {
+                (it.name.to_ascii_lowercase(), (library.program.clone(), it.clone()))
+            };
+            copy.by_name.extend(library.functions.iter().map(entry));
         }
     }
 

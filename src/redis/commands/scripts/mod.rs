@@ -7,6 +7,7 @@ pub mod kill;
 pub mod library;
 pub mod limits;
 pub mod share;
+pub mod statements;
 
 use std::sync::Arc;
 

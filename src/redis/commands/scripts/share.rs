@@ -8,6 +8,8 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
+use super::library::LoadedLibraries;
+
 #[derive(Default)]
 pub struct ScriptShare {
     /// The number of scripts that have used more than one time slice.
@@ -16,4 +18,5 @@ pub struct ScriptShare {
     pub large_heaps: AtomicUsize,
     /// The compiler's thread that exceeded the time limit last. No other is started while it runs.
     pub abandoned_compiler: Mutex<Option<JoinHandle<()>>>,
+    pub libraries: Mutex<LoadedLibraries>,
 }

@@ -16,8 +16,9 @@ use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
 
 use crate::commands::errors::{is_unavailable, out_of_memory};
+use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::KeyspaceCommand;
-use crate::commands::transactional::{Abort, EvaluatedKeys, SidecarQuery};
+use crate::commands::transactional::{Abort, EvaluatedKeys, ReplyUse, SidecarQuery};
 use crate::execution::cluster::SharedExecution;
 use crate::execution::shared::key_cache::CACHED_KEYS_MAX;
 use crate::resp::reply::RespReply;
@@ -32,6 +33,13 @@ const GUESSES_MIN: usize = 4_096;
 
 /// They are also checked after this many steps without a new guess, which may be an endless loop.
 const STEPS_PER_CHECK: usize = 4_096;
+
+/// Beyond this many keys, a `DEL` whose reply is discarded does not read its key. A smaller script
+/// would often use that key again, and need another run.
+const UNREAD_DELETES_AFTER_KEYS: usize = 64;
+
+/// About 64 writes.
+const OPEN_AFTER_BYTES: usize = 8 << 10;
 
 /// A run on the cache ends when it has written this much.
 const CACHED_RUN_BYTES_MAX: usize = 4 << 20;
@@ -133,6 +141,8 @@ pub struct BufferedKeys {
     steps_since_guess: usize,
     /// The argument of the latest `reserve`.
     reserved_bytes: usize,
+    /// No run has used a key again that it had deleted without reading it.
+    may_delete_unread: bool,
 }
 
 impl BufferedKeys {
@@ -154,6 +164,7 @@ impl BufferedKeys {
             guesses_at_signal: 0,
             steps_since_guess: 0,
             reserved_bytes: 0,
+            may_delete_unread: true,
         }
     }
 
@@ -287,6 +298,17 @@ impl BufferedKeys {
         if self.cache.is_some() {
             return self.guess(step, caller);
         }
+        if self.transaction()?.has_deleted_unread(&step.key) {
+            self.may_delete_unread = false;
+            self.check_guesses()?;
+            self.transaction()?.restart();
+            return Err(Abort::WrongGuess);
+        }
+        let transaction = self.transaction()?;
+        // Few steps would gain nothing, because most use different keys.
+        if transaction.written_bytes() > OPEN_AFTER_BYTES {
+            transaction.keep_collections_open();
+        }
         let result = loop {
             match self.transaction()?.try_step(step) {
                 Ok(result) => break result,
@@ -313,8 +335,32 @@ impl EvaluatedKeys for BufferedKeys {
         self.transaction.iter_mut().for_each(|transaction| transaction.start_merged());
     }
 
-    fn allow_reserve(&mut self) {
-        self.transaction.iter_mut().for_each(|transaction| transaction.allow_reserve());
+    fn can_defer(&self) -> bool {
+        let is_large = |keys| keys > UNREAD_DELETES_AFTER_KEYS;
+        self.may_delete_unread
+            && self.cache.is_none()
+            && self.transaction.as_ref().is_some_and(|it| is_large(it.known_keys()))
+    }
+
+    fn defer(&mut self, operations: &[KeyCommand], _: ReplyUse) -> Result<bool, Abort> {
+        if !operations.iter().all(|operation| operation.op == KeyOp::Delete) {
+            return Ok(false);
+        }
+        let bytes_max = self.limits.transaction_bytes_max;
+        for KeyCommand { key, op, .. } in operations {
+            let transaction = self.transaction()?;
+            if !transaction.has_read(key) {
+                transaction.delete_unread(key.clone());
+                check_transaction_size(transaction, bytes_max)?;
+            } else if !transaction.has_deleted_unread(key) {
+                self.buffer(&op.step(key.clone()), Caller::Command)?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn allow_reserve(&mut self, is_allowed: bool) {
+        self.transaction.iter_mut().for_each(|transaction| transaction.allow_reserve(is_allowed));
     }
 
     fn run_steps(&mut self, steps: Vec<Step>) -> Result<Vec<StepResult>, Abort> {

@@ -150,7 +150,8 @@ async fn apply(
         clock.adopt();
         let (result, mut evaluation) = evaluate(&commands, unit, &reply_limits, evaluation);
         drop(permit);
-        if let Some(transaction) = buffer_of(&mut evaluation).transaction.take() {
+        if let Some(mut transaction) = buffer_of(&mut evaluation).transaction.take() {
+            transaction.close_collection();
             outbox.send(Message::Done(transaction, result));
         }
     })

@@ -296,6 +296,7 @@ impl PointRead {
             yields: None,
             upload: None,
             restarts: 0,
+            has_mispredicted: false,
         }
     }
 

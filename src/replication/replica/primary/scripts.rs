@@ -1,4 +1,4 @@
-//! Scripts: batches whose steps come from an executor, one command at a time (rule 68).
+//! Scripts: batches whose steps come from an executor, a few commands at a time (rule 68).
 //!
 //! ```text
 //!   latch the declared keys --> wait for the executor --> latch further keys --> run the steps
@@ -13,11 +13,13 @@
 //! deadlock. Nothing from an executor is trusted: its steps pass the checks of a client's batch.
 
 use std::collections::BTreeSet;
+use std::mem::take;
 
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{
     BATCH_STEPS_MAX, Batch, Condition, DeclineReason, FromExecutor, Only, Outcome, Refusal,
-    SCRIPT_KEYS_MAX, ScriptResult, Step, StepAction, StepBoundary, ToExecutor,
+    SCRIPT_KEYS_MAX, ScriptResult, ScriptStart, ScriptStep, Step, StepAction, StepResults,
+    ToExecutor,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
@@ -28,7 +30,9 @@ use tandem_protocol::types::{Key, Op, Value};
 use super::Primary;
 use super::evaluate::{Mutation, UnchangedOutcome};
 use super::requests::QueuedRequest;
-use super::task::{BatchProgress, Job, KeyAccess, ScriptProgress, Task, TaskRows, Ticket};
+use super::task::{
+    BatchProgress, Job, KeyAccess, ScriptProgress, Task, TaskRows, Ticket, copy_rows,
+};
 use super::write::WriteRequester;
 use crate::effect::{ScriptRun, WorkerEffect};
 use crate::replica::ReplicaContext;
@@ -74,7 +78,10 @@ impl Primary {
         if !call.is_read_only {
             self.requests.tasks.reserved_ids.reserve(&start, BATCH_STEPS_MAX);
         }
-        let message = ToExecutor::Run(call.program.clone());
+        let may_predict = !queued.has_mispredicted;
+        let copies = copy_rows(rows.as_slice().iter().filter(|_| may_predict));
+        let message =
+            ToExecutor::Run(ScriptStart { program: call.program.clone(), may_predict, copies });
         let client = queued.handle.link;
         let keyspace = command.batch.keys().next().map(|it| Keyspace::of(it)).unwrap_or_default();
         let progress = BatchProgress { has_started: true, ..BatchProgress::new(start, &queued) };
@@ -90,6 +97,9 @@ impl Primary {
             bytes: 0,
             transaction: 0,
             may_have_expired: false,
+            boundaries: Vec::new(),
+            new_keys: Vec::new(),
+            copies: Vec::new(),
         }));
         ctx.effect(WorkerEffect::ToExecutor { run, message });
     }
@@ -110,12 +120,14 @@ impl Primary {
             FromExecutor::Ended(result) => {
                 self.end_script(state, ctx, ticket, ScriptEnd::Result(result));
             }
-            FromExecutor::Steps { steps, boundary } => {
-                match self.add_steps(state, ctx, ticket, steps, boundary) {
-                    Ok(()) => self.continue_task(state, ctx, ticket),
-                    Err(end) => self.end_script(state, ctx, ticket, end),
-                }
+            FromExecutor::Mispredicted => {
+                self.script_task(ticket).0.has_mispredicted = true;
+                self.end_script(state, ctx, ticket, ScriptEnd::Restart(BTreeSet::new()));
             }
+            FromExecutor::Steps(steps) => match self.add_steps(state, ctx, ticket, steps) {
+                Ok(()) => self.continue_task(state, ctx, ticket),
+                Err(end) => self.end_script(state, ctx, ticket, end),
+            },
         }
         self.run_tasks(state, ctx);
     }
@@ -138,11 +150,13 @@ impl Primary {
         state: &ReplicaState,
         ctx: &ReplicaContext<'_>,
         ticket: Ticket,
-        steps: Vec<Step>,
-        boundary: StepBoundary,
+        steps: Vec<ScriptStep>,
     ) -> Result<(), ScriptEnd> {
         let (queued, rows, progress) = self.script_task(ticket);
         let is_write = queued.request.command.is_write();
+        let (boundaries, steps): (Vec<_>, _) =
+            steps.into_iter().map(|ScriptStep { boundary, step }| (boundary, step)).unzip();
+        let may_predict = !queued.has_mispredicted;
         let added = Batch { conditions: Vec::new(), steps };
         check_steps(state, ctx, &added, is_write)?;
         let new_keys = BTreeSet::from_iter(added.keys().filter(|key| !rows.has(key)).cloned());
@@ -160,14 +174,8 @@ impl Primary {
         if is_first {
             progress.start.clock = ctx.clock;
         }
-        if boundary == StepBoundary::Transaction {
-            progress.bytes +=
-                rows.end_transaction(script.transaction, |key| state.watch_interest(ctx.now, key));
-            script.transaction += 1;
-        }
-        if boundary != StepBoundary::None && progress.start.records_events {
-            rows.end_command();
-        }
+        script.boundaries.extend(boundaries);
+        script.new_keys.extend(new_keys.iter().filter(|_| may_predict).cloned());
         batch.steps.extend(added.steps);
         (script.awaits_executor, script.may_have_expired) =
             (false, is_first || !new_keys.is_empty());
@@ -217,7 +225,8 @@ impl Primary {
             Some(Ok(())) if ctx.now >= script.deadline => DeclineReason::Limit.into(),
             Some(Ok(())) => {
                 script.awaits_executor = true;
-                let message = ToExecutor::Results(std::mem::take(&mut progress.results));
+                let (results, copies) = (take(&mut progress.results), take(&mut script.copies));
+                let message = ToExecutor::Results(StepResults { results, copies });
                 return ctx.effect(WorkerEffect::ToExecutor { run: script.run, message });
             }
         };
@@ -255,7 +264,7 @@ impl Primary {
         };
         let batch = &mut queued.batch_mut().expect("a script is a batch").batch;
         // The request may be queued again, and must then start from the beginning.
-        let stores = std::mem::take(&mut batch.steps).iter().any(Step::stores);
+        let stores = take(&mut batch.steps).iter().any(Step::stores);
         match end {
             ScriptEnd::Result(ScriptResult::Finished(replies)) => {
                 if queued.request.command.is_write()
@@ -263,7 +272,7 @@ impl Primary {
                 {
                     ctx.refuse(queued.handle, Refusal::Busy);
                 } else {
-                    self.finish_script(state, ctx, queued, rows, &progress, replies);
+                    self.finish_script(state, ctx, queued, rows, *progress, replies);
                 }
             }
             ScriptEnd::Result(ScriptResult::Declined(reason)) => {
@@ -305,9 +314,10 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
         mut rows: TaskRows,
-        progress: &BatchProgress,
+        mut progress: BatchProgress,
         replies: Value,
     ) {
+        progress.open.close_all(&mut rows, &mut ctx.pending.slices.current);
         let transaction = progress.script.as_ref().map_or(0, |script| script.transaction);
         if transaction > 0 {
             rows.end_transaction(transaction, |key| state.watch_interest(ctx.now, key));

@@ -13,20 +13,25 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{DeclineReason, FromExecutor, ScriptResult, ToExecutor};
+use tandem_protocol::message::{
+    DeclineReason, FromExecutor, ScriptResult, ScriptStart, ToExecutor,
+};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::Value;
 use tandem_replication::effect::{ScriptRun, WorkerInput};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
+use self::affinity::Turn;
+pub use self::affinity::unpin_worker;
 use self::process::ExecutorProcess;
 use self::shares::ExecutorShares;
 use super::access::Authorizer;
+use super::metrics::WorkerMetrics;
 use super::thread::WorkerDriver;
 
 /// An executor is killed if it has had one script for this long. The primary has given up earlier.
@@ -54,6 +59,7 @@ pub struct ScriptExecutors {
 
 struct ExecutorPool {
     shares: ExecutorShares,
+    metrics: Arc<WorkerMetrics>,
     idle: RefCell<Vec<ExecutorProcess>>,
     /// When the latest start failed, unless a later one has succeeded.
     start_failed_at: Cell<Option<Time>>,
@@ -71,10 +77,15 @@ struct RunTask {
 
 impl ScriptExecutors {
     /// With a `count` of zero, every script is declined.
-    pub fn new(count: usize) -> ScriptExecutors {
+    pub fn new(count: usize, metrics: Arc<WorkerMetrics>) -> ScriptExecutors {
         let pool = (count > 0).then(|| {
             let (idle, start_failed_at) = Default::default();
-            Rc::new(ExecutorPool { shares: ExecutorShares::new(count), idle, start_failed_at })
+            Rc::new(ExecutorPool {
+                shares: ExecutorShares::new(count),
+                metrics,
+                idle,
+                start_failed_at,
+            })
         });
         ScriptExecutors { pool, runs: BTreeMap::new(), program_bytes: 0 }
     }
@@ -84,15 +95,15 @@ impl ScriptExecutors {
         &mut self,
         driver: &WorkerDriver,
         run: ScriptRun,
-        program: Value,
+        start: ScriptStart,
         authorizer: Authorizer,
     ) -> bool {
         let has_space = self.runs.len() < RUNS_MAX && self.program_bytes < PROGRAM_BYTES_MAX;
         let Some(pool) = self.pool.clone().filter(|_| has_space) else { return false };
         let (sender, inbox) = mpsc::unbounded_channel();
-        self.program_bytes += program.len();
-        self.runs.insert(run, (sender, program.len()));
-        spawn_local(RunTask { driver: driver.clone(), pool, run, authorizer, inbox }.run(program));
+        self.program_bytes += start.program.len();
+        self.runs.insert(run, (sender, start.program.len()));
+        spawn_local(RunTask { driver: driver.clone(), pool, run, authorizer, inbox }.run(start));
         true
     }
 
@@ -108,12 +119,12 @@ impl ScriptExecutors {
 
 impl ExecutorPool {
     /// Returns an executor that has received the program, or `None` if none can start.
-    async fn begin(&self, program: Value) -> Option<ExecutorProcess> {
-        let message = ToExecutor::Run(program);
+    async fn begin(&self, start: ScriptStart, turn: &mut Option<Turn>) -> Option<ExecutorProcess> {
+        let message = ToExecutor::Run(start);
         loop {
             let Some(mut process) = self.idle.borrow_mut().pop() else { break };
             // Otherwise it has exited while it was idle, which is not this script's fault.
-            if process.send(&message).await.is_ok() {
+            if process.send(&message, turn).await.is_ok() {
                 return Some(process);
             }
         }
@@ -122,7 +133,7 @@ impl ExecutorPool {
         }
         let start = async {
             let mut process = ExecutorProcess::start().await?;
-            process.send(&message).await.map(|()| process)
+            process.send(&message, turn).await.map(|()| process)
         };
         let started = timeout(START_TIMEOUT, start).await.unwrap_or_else(|late| Err(late.into()));
         let earlier_failure = self.start_failed_at.replace(started.is_err().then(clock::now));
@@ -137,7 +148,7 @@ impl ExecutorPool {
 }
 
 impl RunTask {
-    async fn run(mut self, program: Value) {
+    async fn run(mut self, start: ScriptStart) {
         let pool = self.pool.clone();
         let _permit = tokio::select! {
             biased;
@@ -148,40 +159,58 @@ impl RunTask {
                 return self.report(FromExecutor::Ended(declined));
             }
         };
-        match timeout(RUN_TIMEOUT, self.execute(program)).await {
-            Ok(result) => self.report(FromExecutor::Ended(result)),
+        match timeout(RUN_TIMEOUT, self.execute(start)).await {
+            Ok(end) => self.report(end),
             Err(_) => tracing::warn!("killed a script executor that did not respond"),
         }
     }
 
-    async fn execute(&mut self, program: Value) -> ScriptResult {
-        let Some(mut process) = self.pool.begin(program).await else {
-            return ScriptResult::Declined(DeclineReason::Unavailable);
+    /// Returns the message that ends the run.
+    async fn execute(&mut self, mut start: ScriptStart) -> FromExecutor {
+        let declined = |reason| FromExecutor::Ended(ScriptResult::Declined(reason));
+        start.copies.retain(|copy| self.authorizer.may_read(&copy.key));
+        let mut turn = None;
+        let Some(mut process) = self.pool.begin(start, &mut turn).await else {
+            return declined(DeclineReason::Unavailable);
         };
-        match self.converse(&mut process).await {
-            Ok(result) => {
+        match self.converse(&mut process, &mut turn).await {
+            Ok(end) => {
                 self.pool.idle.borrow_mut().push(process);
-                result
+                end
             }
             Err(error) => {
                 tracing::warn!("a script executor has failed: {error}");
-                ScriptResult::Declined(DeclineReason::Crashed)
+                declined(DeclineReason::Crashed)
             }
         }
     }
 
-    /// Carries steps and results until the executor has ended the script.
-    async fn converse(&mut self, process: &mut ExecutorProcess) -> io::Result<ScriptResult> {
+    /// Carries steps and results until the executor has ended the run. No turn outlasts a wait.
+    async fn converse(
+        &mut self,
+        process: &mut ExecutorProcess,
+        turn: &mut Option<Turn>,
+    ) -> io::Result<FromExecutor> {
         loop {
-            let message = match process.receive().await? {
-                FromExecutor::Ended(result) => return Ok(result),
-                FromExecutor::Steps { steps, .. } if !self.authorizer.admit_steps(&steps) => {
-                    FromExecutor::Ended(ScriptResult::Declined(DeclineReason::Refused))
+            let message = process.receive(turn).await?;
+            self.pool.metrics.on_executor_message(&message);
+            let FromExecutor::Steps(steps) = &message else { return Ok(message) };
+            if self.authorizer.admit_steps(steps.iter().map(|it| &it.step)) {
+                self.report(message);
+            } else {
+                self.report(FromExecutor::Ended(ScriptResult::Declined(DeclineReason::Refused)));
+            }
+            let mut answer = match self.inbox.try_recv() {
+                Ok(answer) => answer,
+                Err(_) => {
+                    *turn = None;
+                    self.inbox.recv().await.unwrap_or(ToExecutor::Cancel)
                 }
-                steps => steps,
             };
-            self.report(message);
-            process.send(&self.inbox.recv().await.unwrap_or(ToExecutor::Cancel)).await?;
+            if let ToExecutor::Results(results) = &mut answer {
+                results.copies.retain(|copy| self.authorizer.may_read(&copy.key));
+            }
+            process.send(&answer, turn).await?;
         }
     }
 

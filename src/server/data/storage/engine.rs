@@ -13,6 +13,7 @@ use tandem_store::{MemoryEngine, RangeReadPage};
 
 use super::usage::CountedBytes;
 use super::writer::{DiskEvent, DiskThreads};
+use crate::data::executors::unpin_worker;
 
 /// A larger snapshot of the in-memory engine is freed outside the worker's thread.
 const INLINE_FREE_BYTES_MAX: u64 = 4 << 20;
@@ -37,6 +38,7 @@ impl WorkerStorage {
             (WorkerStorage::Memory(engine), StoreEffect::ReleaseSnapshot { set }) => {
                 let snapshot = engine.release_snapshot(set);
                 if let Some(large) = snapshot.filter(|it| it.bytes() > INLINE_FREE_BYTES_MAX) {
+                    unpin_worker();
                     // If no thread can be started, the snapshot is freed here.
                     let thread = std::thread::Builder::new().name("snapshot".to_owned());
                     let _ = thread.spawn(move || drop(large));

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use anyhow::{Context, Result};
 use tokio::sync::mpsc as queue;
 
+use crate::data::executors::unpin_worker;
+
 type Job<R> = Box<dyn FnOnce() -> R + Send>;
 
 /// Starts jobs in order, and sends their results to one channel. The caller bounds the queue.
@@ -38,6 +40,7 @@ impl<R: Send + 'static> ThreadPool<R> {
                     let _ = results.send(job());
                 }
             };
+            unpin_worker();
             let thread = std::thread::Builder::new().name(self.name.to_owned());
             thread.spawn(serve).with_context(|| format!("cannot start a {} thread", self.name))?;
             self.unstarted -= 1;

@@ -33,11 +33,11 @@ fn password_in(url: &str) -> String {
 }
 
 /// Returns the password.
-fn create(cluster: &TestCluster, arguments: &str) -> String {
+pub(super) fn create(cluster: &TestCluster, arguments: &str) -> String {
     password_in(&admin(cluster, &format!("namespace create {arguments}")))
 }
 
-fn log_in(sidecar: &Sidecar, password: &str) -> Redis {
+pub(super) fn log_in(sidecar: &Sidecar, password: &str) -> Redis {
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["AUTH", password]), ok());
     redis
@@ -74,10 +74,10 @@ fn a_password_selects_a_namespace_whatever_the_sidecars_options() {
     assert_eq!(redis.ask(&["SET", "who", "shared"]), ok());
     assert_error(&redis.ask(&["AUTH", "blog", &shop]), "WRONGPASS");
     assert_error(&redis.ask(&["AUTH", "default", "tandem_guess"]), "WRONGPASS");
-    assert_error(
-        &sidecar.connect().pipeline(&["MULTI", &format!("AUTH {shop}"), "DISCARD"])[1],
-        "ERR a transaction",
-    );
+    let replies =
+        sidecar.connect().pipeline(&["MULTI", &format!("AUTH {shop}"), "EXEC", "GET who"]);
+    assert_error(&replies[1], "ERR a transaction");
+    assert_error(&replies[3], "NOAUTH");
     assert_eq!(redis.ask(&["AUTH", "shop", &shop]), ok());
     // As in Redis, a failed login keeps the earlier one.
     assert_error(&redis.ask(&["AUTH", "blog", &shop]), "WRONGPASS");
@@ -220,8 +220,12 @@ fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
     let consume = "local job = redis.call('lpop', KEYS[1]); return redis.call('set', 'done', job)";
     assert_eq!(redis.ask(&["EVAL", consume, "1", "waiting"]), ok());
     assert_eq!(redis.pipeline(&["RENAME done renamed", "MOVE renamed 1"]), [ok(), Integer(1)]);
+    let producer = redis.pipeline(&["MULTI", "SET new 1", "RENAME new published", "EXEC"]);
+    assert_error(&producer[3], "OOM");
     for (flags, first, is_accepted) in [
         ("", "del", true),
+        ("", "getdel", true),
+        ("", "persist", true),
         ("", "incr", false),
         ("#!lua\n", "del", false),
         ("#!lua flags=allow-oom\n", "incr", true),

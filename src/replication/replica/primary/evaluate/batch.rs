@@ -5,13 +5,14 @@
 //! after its last. The checks of its role therefore hold for the state in which it is logged.
 
 use std::collections::BTreeMap;
+use std::mem::replace;
 
 use tandem_protocol::collections::{KeyEvent, Stop, WorkSlice};
 use tandem_protocol::evaluate::{StepError, holds};
 use tandem_protocol::limits::{INTENT_TIMEOUT_MAX, INTENT_TIMEOUT_MIN};
 use tandem_protocol::message::{
     Batch, BatchCommand, BatchRole, Outcome, Refusal, Requirement, SetRevision, Step, StepAction,
-    StepResult, TransactionId,
+    StepBoundary, StepResult, TransactionId,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
@@ -85,7 +86,7 @@ impl Evaluator<'_> {
         progress: &mut BatchProgress,
         slice: &mut WorkSlice,
     ) -> Result<Outcome, NoLogEntryReason> {
-        if !std::mem::replace(&mut progress.has_started, true) {
+        if !replace(&mut progress.has_started, true) {
             match (progress.yields, &command.role) {
                 (Some(ReservationConflict::Condition(index)), _) => {
                     return Ok(Outcome::ConditionFailed { index });
@@ -132,6 +133,9 @@ impl Evaluator<'_> {
             if slice.is_used_up() {
                 return;
             }
+            progress.is_last_step =
+                progress.script.is_none() && next + 1 == uploaded.len() + batch.steps.len();
+            self.cross_boundary(rows, progress);
             let has_results = !progress.results.is_empty();
             match self.next_step(step, rows, progress, slice) {
                 Ok(_) if let Some(staged) = &mut progress.staged => {
@@ -150,7 +154,25 @@ impl Evaluator<'_> {
             }
             progress.completed += 1;
         };
+        // A script may send further steps. A refused step may not have reached its row.
+        if end.is_ok() && progress.script.is_none() {
+            progress.open.close_all(rows, slice);
+        }
         progress.end = Some(end);
+    }
+
+    /// Ends the command or the transaction of a script that the next step does not belong to.
+    fn cross_boundary(&self, rows: &mut TaskRows, progress: &mut BatchProgress) {
+        let Some(script) = &mut progress.script else { return };
+        let boundary = replace(&mut script.boundaries[progress.completed], StepBoundary::None);
+        if boundary == StepBoundary::Transaction {
+            let interest = |key: &_| self.state.watch_interest(self.ctx.now, key);
+            progress.bytes += rows.end_transaction(script.transaction, interest);
+            script.transaction += 1;
+        }
+        if boundary != StepBoundary::None && progress.start.records_events {
+            rows.end_command();
+        }
     }
 
     /// The changes of a batch that has this outcome, including those of lease records.
@@ -265,9 +287,18 @@ impl Evaluator<'_> {
         if let StepAction::Publish { .. } = step.action {
             return Ok(StepResult::Unchanged);
         }
+        let reads_row = !matches!(step.action, StepAction::Collection(_) | StepAction::Describe(_));
+        progress.open.prepare_step(reads_row.then_some(&step.key), rows, slice);
         let row = rows.get(&step.key);
         let old_length = row.length().unwrap_or(0);
         let result = self.step(step, row, progress, slice)?;
+        if let StepResult::WrongKind(_) = result
+            && progress.open.get(&step.key).is_some()
+        {
+            // That result has the length of the collection.
+            progress.open.prepare_step(Some(&step.key), rows, slice);
+            return self.next_step(step, rows, progress, slice);
+        }
         let new_length = row.length().unwrap_or(0);
         slice.spend(STEP_WORK + (new_length / BYTES_PER_WORK_UNIT) as u64);
         progress.bytes += row.end_step(step);

@@ -6,7 +6,9 @@ use tandem_protocol::collections::{
     CollectionId, CollectionLimits, CollectionSummary, EncodedOperation, ExecutionContext,
     PageNumber, PageSource, Rehearsal, RehearsalPause, Stop, WorkSlice,
 };
-use tandem_protocol::evaluate::{FinishedOperation, StepError, start_operation};
+use tandem_protocol::evaluate::{
+    FinishedOperation, StepError, continue_collection, start_operation,
+};
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::StepResult;
 use tandem_protocol::mutants::{Mutant, planted};
@@ -19,6 +21,9 @@ use crate::replica::primary::task::{BatchProgress, TaskRow};
 
 /// The work of decoding and encoding a header, in the units of a `WorkSlice`.
 const HEADER_WORK: u64 = 16;
+
+/// The changes of a longer operation are encoded at once, in slices.
+const OPEN_OPERATION_BYTES_MAX: usize = 4 << 10;
 
 /// The newest state of the pages of one key, as far as it is known.
 struct NewestPages<'a> {
@@ -50,7 +55,13 @@ impl Evaluator<'_> {
             Some(execution) => *execution,
             None => {
                 slice.spend(HEADER_WORK);
-                let execution = start_operation(key, operation)?;
+                let mut execution = match progress.open.get(&key.row.key) {
+                    Some(open) => continue_collection(open, operation)?,
+                    None => start_operation(key, operation)?,
+                };
+                if !progress.is_last_step && operation.bytes() <= OPEN_OPERATION_BYTES_MAX {
+                    execution.allow_open();
+                }
                 // Decoding has copied a long element, and running it may do so again.
                 if operation.bytes() > LARGE_BYTES {
                     slice.spend(slice.size);
@@ -94,6 +105,9 @@ impl Evaluator<'_> {
         let error = match execution.resume(context, slice) {
             Ok(Some(executed)) => {
                 progress.read_entries += executed.read_entries;
+                if executed.change.is_some() {
+                    progress.open.on_change(&key.row.key, execution.take_open());
+                }
                 return Ok((execution, executed));
             }
             Ok(None) => StepError::Paused,

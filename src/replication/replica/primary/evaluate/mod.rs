@@ -34,6 +34,7 @@ use super::space::{SpaceShortage, check_rewrite};
 use super::tables::Tables;
 use super::task::{
     BatchProgress, BatchStart, IndexPurpose, Job, KeyUpkeep, Task, TaskRow, TaskRows, Ticket,
+    copy_rows,
 };
 use super::write::WriteRequester;
 use crate::replica::ReplicaContext;
@@ -458,6 +459,9 @@ impl Primary {
         if may_have_expired && rows.as_slice().iter().any(is_expired) {
             ctx.clock = clock;
             return false;
+        }
+        if let Some(script) = progress.script.as_mut().filter(|it| !it.new_keys.is_empty()) {
+            script.copies = copy_rows(script.new_keys.drain(..).filter_map(|key| rows.find(&key)));
         }
         let mut slice = ctx.pending.slices.current;
         let mut evaluator = Evaluator::new(state, ctx, &self.tables, next_op, &self.followers);

@@ -33,6 +33,8 @@ pub struct QueuedRequest {
     pub upload: Option<Rc<Upload>>,
     /// How often a script has started again (rule 68).
     pub restarts: u8,
+    /// A run of a script has ended because of a wrong prediction (rule 68).
+    pub has_mispredicted: bool,
 }
 
 /// How a batch fails that would write a key of another transaction's reservation.
@@ -106,6 +108,7 @@ impl QueuedRequest {
             yields: None,
             upload: None,
             restarts: 0,
+            has_mispredicted: false,
         }
     }
 

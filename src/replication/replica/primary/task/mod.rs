@@ -13,6 +13,7 @@
 mod job;
 mod key_queues;
 mod loading;
+mod open_collections;
 mod pages;
 mod parts;
 mod progress;
@@ -28,7 +29,7 @@ pub use loading::LoadState;
 pub use parts::StagedProgress;
 pub use progress::{BatchProgress, BatchStart};
 pub use rows::{KeyAccess, MovedCollection, TaskRow, TaskRows};
-pub use script::ScriptProgress;
+pub use script::{ScriptProgress, copy_rows};
 pub use slices::SliceDecision;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -8,6 +8,7 @@ use tandem_protocol::message::{BatchRole, Refusal, StepResult};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Revision, Value};
 
+use super::open_collections::OpenCollections;
 use super::{MovedCollection, ScriptProgress, StagedProgress};
 use crate::replica::TtlClockReading;
 use crate::replica::primary::requests::{QueuedRequest, ReservationConflict};
@@ -31,6 +32,9 @@ pub struct BatchProgress {
     pub moved: Option<Box<MovedCollection>>,
     /// The next step, if that is an operation on a collection that has started.
     pub execution: Option<Box<Execution<'static>>>,
+    pub open: OpenCollections,
+    /// No step follows the next one.
+    pub is_last_step: bool,
     /// The next step, if that is a rehearsal that has started.
     pub rehearsal: Option<Box<Rehearsal>>,
     pub rehearsal_work: WorkSlice,
@@ -84,6 +88,8 @@ impl BatchProgress {
             script: None,
             moved: None,
             execution: None,
+            open: OpenCollections::default(),
+            is_last_step: false,
             rehearsal: None,
             rehearsal_work: WorkSlice::new(REHEARSAL_WORK_MAX),
             end: None,

@@ -186,6 +186,18 @@ impl TaskRow {
 
     pub fn change_collection(&mut self, mut change: CollectionChange) {
         self.store(change.header.take(), self.expiration());
+        self.change_pages(change);
+    }
+
+    /// Supplies the header and the pages of earlier changes that have left the collection open.
+    pub fn complete_collection(&mut self, mut change: CollectionChange) {
+        let (state, (_, header)) =
+            self.state.as_mut().zip(change.header.take()).expect("it exists");
+        (state.length, state.value) = (header.len(), header);
+        self.change_pages(change);
+    }
+
+    fn change_pages(&mut self, change: CollectionChange) {
         if !change.pages.is_empty() || !change.detached.is_empty() {
             self.pages.get_or_insert_default().apply(change);
         }
@@ -357,6 +369,10 @@ impl TaskRows {
     pub fn get(&mut self, key: &Key) -> &mut TaskRow {
         let index = self.index_of(key).expect("a task declares all of its keys");
         &mut self.0[index]
+    }
+
+    pub fn find(&self, key: &Key) -> Option<&TaskRow> {
+        self.index_of(key).map(|index| &self.0[index])
     }
 
     pub fn has(&self, key: &Key) -> bool {

@@ -1,12 +1,18 @@
 //! The tasks of scripts, whose steps and keys arrive while they hold their latches (rule 68).
 
-use tandem_protocol::message::ToExecutor;
+use tandem_protocol::collections::CollectionId;
+use tandem_protocol::message::{CopiedRow, KeyCopy, StepBoundary, ToExecutor};
+use tandem_protocol::row::Expiration;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Key;
 
-use super::{KeyLocks, Task, TaskRows, Tasks, Ticket};
+use super::{KeyLocks, Task, TaskRow, TaskRows, Tasks, Ticket};
 use crate::effect::{ScriptRun, WorkerEffect};
 use crate::replica::ReplicaContext;
+
+/// The most bytes of one key's copy, and of the copies in one message.
+const COPY_BYTES_MAX: usize = 4 << 10;
+const COPIES_BYTES_MAX: usize = 16 << 10;
 
 /// The state of a script between two messages of its executor.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -22,12 +28,43 @@ pub struct ScriptProgress {
     pub transaction: u32,
     /// The rows or the time have changed since the rows were checked for expiry.
     pub may_have_expired: bool,
+    /// For each step, what precedes it. It is cleared when the step starts.
+    pub boundaries: Vec<StepBoundary>,
+    /// The keys that the latest steps were the first to use, until their rows are loaded.
+    pub new_keys: Vec<Key>,
+    /// The copies of those keys, for the answer to the steps.
+    pub copies: Vec<KeyCopy>,
 }
 
 impl ScriptProgress {
     pub fn cancel(&self, ctx: &mut ReplicaContext<'_>) {
         ctx.effect(WorkerEffect::ToExecutor { run: self.run, message: ToExecutor::Cancel });
     }
+}
+
+/// Copies those of `rows` on which an executor can predict results without pages or a clock.
+pub fn copy_rows<'r>(rows: impl Iterator<Item = &'r TaskRow>) -> Vec<KeyCopy> {
+    let bytes = |row: &TaskRow| row.key.len() + row.length().unwrap_or(0);
+    let is_simple = |row: &&TaskRow| {
+        let header = row.state.as_ref().filter(|state| state.kind.is_collection());
+        bytes(row) <= COPY_BYTES_MAX
+            && row.expiration() == Expiration::Never
+            && header.is_none_or(|header| CollectionId::of(&header.value).is_none())
+    };
+    let mut total = 0;
+    let fitting = rows.filter(is_simple).take_while(|row| {
+        total += bytes(row);
+        total <= COPIES_BYTES_MAX
+    });
+    let copy = |row: &TaskRow| KeyCopy {
+        key: row.key.clone(),
+        row: row.view().map(|view| CopiedRow {
+            kind: view.kind,
+            value: view.value.clone(),
+            revision: view.revision,
+        }),
+    };
+    fitting.map(copy).collect()
 }
 
 impl Task {

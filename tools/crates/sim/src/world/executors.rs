@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::message::{FromExecutor, ScriptResult, StepBoundary, ToExecutor};
+use tandem_protocol::message::{FromExecutor, ScriptResult, ScriptStep, StepBoundary, ToExecutor};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{ServerId, Value};
 use tandem_replication::effect::{ScriptRun, WorkerInput};
@@ -38,12 +38,12 @@ impl World {
     pub(super) fn send_to_executor(&mut self, id: RunId, message: ToExecutor) {
         let traces = &mut self.executors.traces;
         match &message {
-            ToExecutor::Run(program) => {
-                traces.insert(id, (program.clone(), ScriptTrace::default()));
+            ToExecutor::Run(start) => {
+                traces.insert(id, (start.program.clone(), ScriptTrace::default()));
             }
             ToExecutor::Results(results) => {
                 let (_, trace) = traces.get_mut(&id).expect("results belong to a run");
-                trace.results.extend_from_slice(results);
+                trace.results.extend_from_slice(&results.results);
             }
             ToExecutor::Cancel => drop(traces.remove(&id)),
         }
@@ -54,17 +54,19 @@ impl World {
     pub fn answer_from_executor(&mut self, id: RunId, message: FromExecutor) {
         let Some((program, trace)) = self.executors.traces.get_mut(&id) else { return };
         match &message {
-            FromExecutor::Steps { steps, boundary } => {
-                let number = trace.transactions.last().copied().unwrap_or(0);
-                let number = number + u32::from(*boundary == StepBoundary::Transaction);
-                trace.transactions.extend(steps.iter().map(|_| number));
-                trace.steps.extend_from_slice(steps);
+            FromExecutor::Steps(steps) => {
+                for ScriptStep { boundary, step } in steps {
+                    let number = trace.transactions.last().copied().unwrap_or(0);
+                    let is_next = *boundary == StepBoundary::Transaction;
+                    trace.transactions.push(number + u32::from(is_next));
+                    trace.steps.push(step.clone());
+                }
             }
             FromExecutor::Ended(ScriptResult::Finished(replies)) => {
                 let (program, trace) = (program.clone(), trace.clone());
                 self.record(Fact::ScriptRan { program: &program, replies, trace: &trace });
             }
-            FromExecutor::Ended(ScriptResult::Declined(_)) => {}
+            FromExecutor::Ended(ScriptResult::Declined(_)) | FromExecutor::Mispredicted => {}
         }
         let halvings = if self.rng.chance(SLOW_PPM) { self.rng.below(6) } else { 10 };
         let at = self.now() + self.rng.span(Span::ZERO, ANSWER_TIME_MAX.scaled(1, 1 << halvings));

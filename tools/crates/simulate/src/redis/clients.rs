@@ -65,30 +65,37 @@ const STALL: Duration = Duration::from_millis(1_300);
 
 const PIPE_BYTES: usize = 64 << 10;
 
+// A carriage return ends a line of a script, but not of a command. An executor does not wait for
+// the calls of a line that uses no result.
 const PUSH_BOTH: &str =
-    "redis.call('rpush',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[2],ARGV[2]))";
+    "redis.call('rpush',KEYS[1],ARGV[1])\rreturn(redis.call('rpush',KEYS[2],ARGV[2]))";
 const POP: &str = "return(redis.call('lpop',KEYS[1]))";
 const OVERSIZED: &str =
-    "redis.call('rpush',KEYS[1],ARGV[1]);redis.pcall('setrange',KEYS[2],2e6,'x');return(0)";
+    "redis.call('rpush',KEYS[1],ARGV[1])\rredis.pcall('setrange',KEYS[2],2e6,'x')\rreturn(0)";
 
 /// Pushes to a list while it has another name, and replaces a long list under that name.
-const PUSH_RENAMED: &str = "redis.call('rpush',KEYS[1],ARGV[1]);\
-    redis.call('rpush',KEYS[2],unpack(ARGV));\
-    redis.call('rename',KEYS[1],KEYS[2]);redis.call('rpush',KEYS[2],unpack(ARGV,2));\
+const PUSH_RENAMED: &str = "redis.call('rpush',KEYS[1],ARGV[1])\r\
+    redis.call('rpush',KEYS[2],unpack(ARGV))\r\
+    redis.call('rename',KEYS[1],KEYS[2])\rredis.call('rpush',KEYS[2],unpack(ARGV,2))\r\
     return(redis.call('rename',KEYS[2],KEYS[1]))";
 
 const PUSH_UNDECLARED: &str =
-    "redis.call('rpush',KEYS[1],ARGV[2]);return(redis.call('rpush',ARGV[1],ARGV[3]))";
+    "redis.call('rpush',KEYS[1],ARGV[2])\rreturn(redis.call('rpush',ARGV[1],ARGV[3]))";
 
 /// Conflicts on keys that it only reads, of which the last may expire meanwhile.
-const READ_AND_PUSH: &str = "redis.call('lrange',KEYS[2],0,-1);redis.call('get',KEYS[3]);\
-    redis.call('publish',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[1],unpack(ARGV)))";
+const READ_AND_PUSH: &str = "redis.call('lrange',KEYS[2],0,-1)\rredis.call('get',KEYS[3])\r\
+    redis.call('publish',KEYS[1],ARGV[1])\rreturn(redis.call('rpush',KEYS[1],unpack(ARGV)))";
 
 /// Appends by writing the whole string.
 const REWRITE: &str = "return(redis.call('set',KEYS[1],(redis.call('get',KEYS[1])or'')..ARGV[1]))";
 
 const APPEND_AND_PUSH: &str =
-    "redis.call('append',KEYS[1],ARGV[1]);return(redis.call('rpush',KEYS[2],ARGV[2]))";
+    "redis.call('append',KEYS[1],ARGV[1])\rreturn(redis.call('rpush',KEYS[2],ARGV[2]))";
+
+/// The second push of the first element never runs, because the key is not a counter.
+const FAIL_AND_PUSH: &str = "redis.call('rpush',KEYS[1],ARGV[1])\r\
+    pcall(function()redis.call('incr',KEYS[1]);redis.call('rpush',KEYS[1],ARGV[1])end)\r\
+    return(redis.call('rpush',KEYS[2],ARGV[2]))";
 
 /// Ends each element in a string.
 const TERMINATOR: u8 = b',';
@@ -375,7 +382,10 @@ impl Client<'_> {
             2 | 3 => (format!("RPUSH {queue} {a}"), push(&[&a], Queue)),
             4 => (both, push(&[&a, &b], OwnList)),
             5 => (format!("WATCH {first}\n{both}"), push(&[&a, &b], OwnList)),
-            6 => (format!("EVAL {PUSH_BOTH} 2 {first} {second} {a} {b}"), push(&[&a, &b], OwnList)),
+            6 => {
+                let script = if rng.chance(300_000) { FAIL_AND_PUSH } else { PUSH_BOTH };
+                (format!("EVAL {script} 2 {first} {second} {a} {b}"), push(&[&a, &b], OwnList))
+            }
             7 => (format!("LMOVE {queue} {second} LEFT RIGHT"), Effect::Write),
             8 => (format!("EVAL {PUSH_BOTH} 2 {queue} {first} {a} {b}"), push(&[&a, &b], Queue)),
             9 => match rng.below(3) {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use tandem_os::clock::LentClock;
 use tandem_protocol::message::{DeclineReason, FromExecutor, ScriptResult, ToExecutor};
+use tandem_protocol::mutants::inheriting;
 use tandem_redis::ScriptExecutor;
 use tandem_sim::World;
 use tandem_sim::rng::Rng;
@@ -51,8 +52,8 @@ impl Executors {
             }
             let answer = executor.exchange(message);
             match answer {
-                FromExecutor::Steps { .. } => drop(self.busy.insert(id, executor)),
-                FromExecutor::Ended(_) => self.idle.push(executor),
+                FromExecutor::Steps(_) => drop(self.busy.insert(id, executor)),
+                FromExecutor::Ended(_) | FromExecutor::Mispredicted => self.idle.push(executor),
             }
             world.answer_from_executor(id, answer);
         }
@@ -63,7 +64,7 @@ impl ExecutorThread {
     fn start() -> ExecutorThread {
         let ((messages, inbox), (outbox, answers)) = (channel(), channel());
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-        thread.spawn(move || serve(inbox, &outbox)).expect("a thread can be started");
+        thread.spawn(inheriting(move || serve(inbox, &outbox))).expect("a thread can be started");
         ExecutorThread { messages, answers }
     }
 
@@ -81,13 +82,13 @@ fn serve(inbox: Receiver<(ToExecutor, LentClock)>, outbox: &Sender<FromExecutor>
         Some(message)
     };
     let mut executor = ScriptExecutor::default();
-    while let Some(ToExecutor::Run(program)) = receive() {
+    while let Some(ToExecutor::Run(start)) = receive() {
         let (receive, steps_outbox) = (receive.clone(), outbox.clone());
         let link = Box::new(move |steps| {
             steps_outbox.send(steps).ok()?;
             if let ToExecutor::Results(results) = receive()? { Some(results) } else { None }
         });
         // The world may have ended.
-        let _ = outbox.send(FromExecutor::Ended(executor.run(&program, link)));
+        let _ = outbox.send(executor.run(start, link));
     }
 }
