@@ -64,7 +64,8 @@ impl Assumption {
     fn holds(&self, result: &StepResult) -> bool {
         match self {
             Assumption::Nothing => true,
-            Assumption::Result(predicted) => predicted == result,
+            // With this check, an outdated copy is harmless.
+            Assumption::Result(predicted) => predicted == result || planted(Mutant::CopyNotUpdated),
             Assumption::Succeeds(command) => {
                 !matches!(command.reply(result.clone()), RespReply::Error(_))
                     || planted(Mutant::PredictionUnchecked)
