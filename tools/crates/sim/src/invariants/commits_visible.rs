@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::database::{Database, is_functions_key};
+use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{BatchRole, Command, Outcome, Reply, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
@@ -90,7 +91,9 @@ impl CommitsVisible {
                 is_within(key, prefix) && after.as_ref().is_none_or(|after| after < key)
             }
             Command::Count { database, .. } => {
-                !is_functions_key(key) && database.is_none_or(|it| it == Database::split(key).0)
+                let is_shared = Keyspace::of(key) == Keyspace::Shared;
+                !is_functions_key(key)
+                    && database.map_or(is_shared, |it| it == Database::split(key).0)
             }
             // Its reply describes the lease, and not the name key.
             Command::Lease(_) => false,
