@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from peers import Target
+from peers import Measurement, Target
 from resp import Command
 
 # Divisible among up to four hosts.
@@ -42,14 +42,27 @@ class CommandLoad:
     def runs_on(self, _: Target) -> bool:
         return True
 
-    def measure(self, target: Target) -> float:
+    def measure(self, target: Target) -> Measurement:
         target.run([b"FLUSHALL"], *self.preparation())
+        before = target.cpu_time()
+        per_second, _ = self.run(target, "")
+        return target.measurement(per_second * self.seconds, self.seconds, before)
+
+    def p99_seconds(self, target: Target, per_second: float) -> float | None:
+        # valkey-benchmark times only the first reply to a batch, which does not include the `WAIT`.
+        if target.waiting_options:
+            return None
+        target.run([b"FLUSHALL"], *self.preparation())
+        return self.run(target, f" --rps {per_second / len(target.ports):.0f}")[1]
+
+    def run(self, target: Target, limit: str) -> tuple[float, float]:
+        """Returns the commands per second, and the highest p99 latency of a host in seconds."""
         words, requests, repetitions = self.command.replace("#", "__rand_int__").split(), self.depth, self.depth
         if target.waiting_options and words[0] != "GET":
             words, requests = [str(self.depth), *words, ";", "WAIT", "1", "0"], self.depth + 1
             repetitions = 1
         options = f"-c {CONNECTIONS // len(target.ports)} -P {repetitions} -r {self.numbers} --csv"
-        options += f" --duration {self.seconds}" + f" --dbnum {target.database}" * bool(target.database)
+        options += f" --duration {self.seconds}{limit}" + f" --dbnum {target.database}" * bool(target.database)
         program = Path(shutil.which("valkey-server") or "").resolve().with_name("valkey-benchmark")
         start = ["timeout", str(self.seconds + 120), str(program), *options.split()]
         login = target.keyspace.benchmark_flags()
@@ -61,9 +74,10 @@ class CommandLoad:
         outputs = [run.communicate() for run in runs]
         if any(run.returncode for run in runs):
             raise RuntimeError(f"valkey-benchmark has failed: {[errors for _, errors in outputs]}")
+        rows = [next(csv.DictReader(output.splitlines())) for output, _ in outputs]
         # The rate includes the `WAIT`s.
-        rate = sum(float(list(csv.reader(output.splitlines()))[-1][1]) for output, _ in outputs)
-        return rate * self.depth / requests
+        per_second = sum(float(row["rps"]) for row in rows) * self.depth / requests
+        return per_second, max(float(row["p99_latency_ms"]) for row in rows) / 1000
 
 
 def command_loads(seconds: int) -> list[CommandLoad]:

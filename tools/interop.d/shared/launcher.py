@@ -91,11 +91,12 @@ class Cluster(ExitStack):
         log = self.folder / f"{name}.log"
         return self.enter_context(background(command, log, self.folder, ENVIRONMENT))
 
-    def start(self) -> None:
-        """Starts the metaserver, which starts the servers, and waits until the cluster is ready."""
-        self.spawn("meta", [self.binary, "--role", "meta"])
+    def start(self) -> int:
+        """Starts the metaserver, which starts the servers. Returns its PID when the cluster is ready."""
+        metaserver = self.spawn("meta", [self.binary, "--role", "meta"])
         self.callback(self.run, "--timeout", "60s", "admin", "stop-cluster", "--accept-loss")
         self.until_ready()
+        return metaserver.pid
 
     def until_ready(self) -> None:
         self.run("--timeout", "60s", "wait", "--ready")

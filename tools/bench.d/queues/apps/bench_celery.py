@@ -1,10 +1,11 @@
-from bench_jobs import JOBS, URL, record_time
+from bench_jobs import URL, due_jobs, record_time
 from celery import Celery
 
 app = Celery("bench_celery", broker=URL, backend=URL)
 work = app.task(name="work")(record_time)
 
 if __name__ == "__main__":
-    record_time()
-    for _ in range(JOBS):
-        work.delay()
+    # The first call loads the transport and the backend.
+    app.connection_for_write().ensure_connection()
+    for number in due_jobs():
+        work.delay(number)
