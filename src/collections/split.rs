@@ -24,11 +24,16 @@ impl Operation {
         let small = SMALL_LEN_MAX as usize;
         match &mut self {
             Operation::Set(SetOperation::Add(members) | SetOperation::Remove(members))
-            | Operation::Hash(HashOperation::Remove(members)) => {
+            | Operation::Hash(HashOperation::Remove(members))
+            | Operation::SortedSet(SortedSetOperation::Remove(members)) => {
                 hashed::sort(members, |member| member, small);
             }
             Operation::Hash(HashOperation::Set(pairs)) => {
                 hashed::sort(pairs, |(field, _)| field, small);
+            }
+            // Each member takes two descents in the index, and one in the tree of the scores.
+            Operation::SortedSet(SortedSetOperation::Add { members, .. }) => {
+                hashed::sort(members, |scored| &scored.member, small);
             }
             _ => {}
         }

@@ -192,13 +192,22 @@ fn an_open_collection_has_the_same_replies_and_elements() {
 fn a_sorted_insert_has_the_same_effect_for_a_fraction_of_the_work() {
     let names = || (0..20_000).map(|it| element(it % 19_000));
     let small = (0..600).map(|it| (element(it % 9), element(it)));
+    let scored = names()
+        .zip(0..)
+        .map(|(member, it)| ScoredMember { member, score: f64::from(it * 7_919 % 20_000) });
+    let condition = ScoreCondition { only_greater: true, ..ScoreCondition::default() };
     for (operation, saving) in [
+        (Operation::SortedSet(SortedSetOperation::Add { members: scored.collect(), condition }), 1),
         (Operation::Set(SetOperation::Add(names().collect())), 3),
         (Operation::Hash(HashOperation::Set(names().zip(names().rev()).collect())), 3),
         (Operation::Hash(HashOperation::Set(small.collect())), 1),
     ] {
         let read = match operation {
             Operation::Set(_) => Operation::Set(SetOperation::Members),
+            Operation::SortedSet(_) => Operation::Raw(RawOperation::Read {
+                from: RawCursor::default(),
+                bytes_max: u32::MAX,
+            }),
             _ => Operation::Hash(HashOperation::Entries),
         };
         let [(plain, plain_work), (sorted, sorted_work)] = [operation.clone(), operation.sorted()]

@@ -24,7 +24,7 @@ use crate::operation::{Operation, OperationAccess};
 use crate::random::RandomPick;
 
 /// An element of a sorted set. A stored score is never NaN or -0.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ScoredMember {
     pub member: Bytes,
     pub score: f64,
