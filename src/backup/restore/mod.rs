@@ -202,7 +202,8 @@ impl<'a> Restore<'a> {
         let limits = &context.limits;
         let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
         let RestoreOptions { over, over_ttl, dry_run, .. } = **options;
-        let expects_keys = target.occupied.is_some();
+        // A dry run has not deleted the keys that it replaces.
+        let expects_keys = target.occupied.is_some() && !(dry_run && options.replaces);
         let keeps_existing = self.omitted.is_some();
         let shared = SharedRestoreState {
             policy: ConflictPolicy { expects_keys, keeps_existing, over, over_ttl, dry_run },

@@ -187,7 +187,12 @@ fn one_namespace_returns_to_a_point_in_time_while_another_keeps_its_writes() {
     cluster
         .run("ops", &["admin", "restore", path_text(&archive), "--namespace", "shop"])
         .assert_code(5);
-    restore_ordered(&cluster, &archive, &at, &["--namespace", "shop", "--replace"]);
+    let replace = ["--namespace", "shop", "--replace", "--dry-run"];
+    let planned = restore_ordered(&cluster, &archive, &at, &replace);
+    let done = restore_ordered(&cluster, &archive, &at, &replace[..3]);
+    for count in ["created", "overwritten", "skipped"] {
+        assert_eq!(planned[count]["keys"], done[count]["keys"], "{count}");
+    }
     assert_eq!(content(&mut shop), before);
     assert_eq!(blog.ask(&["GET", "new"]), text("later"));
 }
