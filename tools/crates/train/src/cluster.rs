@@ -68,6 +68,13 @@ impl TrainedCluster {
         command
     }
 
+    /// Its profile is that of the other commands.
+    pub fn administrator(&self) -> Command {
+        let mut command = self.testbed.cluster.client(ADMIN);
+        command.env(PROFILE_VARIABLE, profile_pattern(&self.profiles, self.engine, "cli"));
+        command
+    }
+
     /// Restarts a server under load, which trains handovers, log replay and resynchronization.
     pub fn restart_server(&mut self) -> Result<()> {
         let load = self.testbed.load(2)?;

@@ -1,4 +1,4 @@
-//! Redis commands through the sidecar, in its ordered and its unordered mode.
+//! Redis commands through the sidecar, in its ordered and its unordered mode, and in a namespace.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -6,12 +6,14 @@ use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use anyhow::{Context, Result, bail, ensure};
 use tandem_local::resp::{RespConnection, error_in};
 use tandem_local::throughput::SplitMix;
-use tandem_local::{Role, ports, wait};
+use tandem_local::{Role, command, ports, wait};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
 use crate::cluster::{STOP_TIMEOUT, TrainedCluster};
 use crate::{KEYS, REQUEST_TIMEOUT, SESSIONS, VALUE_BYTES};
+
+const NAMESPACE: &str = "train";
 
 /// The duration of each load.
 const LENGTH: Span = Span::from_millis(600);
@@ -26,8 +28,6 @@ const LOADS: &[(&[&str], usize)] = &[
     (STRINGS, 1),
     (COLLECTIONS, 1),
     (TRANSACTIONS, 1),
-    (&["SELECT 0", ADD_JOB], 1),
-    (&["SELECT 1", ADD_JOB], 1),
 ];
 
 const STRINGS: &[&str] = &[
@@ -65,19 +65,54 @@ const TRANSACTIONS: &[&str] = &[
     "EVAL return(redis.call('INCR',KEYS[1])) 1 script-#",
 ];
 
-/// Runs in the sidecar on database 0, and next to the primary on database 1.
-const ADD_JOB: &str = "EVAL \
-    redis.call('HSET','job-'..redis.call('INCR',KEYS[1]),'data',cjson.encode(ARGV));\
-    redis.call('HGET',KEYS[2],'paused');redis.call('LPUSH',KEYS[3],ARGV[1]);\
-    redis.call('XADD',KEYS[4],'*','event','added');return(redis.call('ZADD',KEYS[5],0,ARGV[1])) \
-    5 last-job settings waiting events done job-# $";
+/// Scripts like BullMQ's. They run in the sidecar in the shared keyspace, and next to the primary
+/// in a namespace. An executor does not wait for the calls of a line that uses no result.
+const JOB: &[&str] = &[
+    "EVAL \
+    local\nid,options=redis.call('INCR',KEYS[1]),cmsgpack.unpack(cmsgpack.pack({name='work'}))\n\
+    redis.call('HSET','job-'..id,'data',ARGV[1],'options',cjson.encode(options))\n\
+    local\nlimit=redis.call('HGET',KEYS[2],'limit')or(1000)\n\
+    redis.call('LPUSH',KEYS[3],id)\n\
+    redis.call('XADD',KEYS[4],'MAXLEN','~',limit,'*','event','added','job',id)\n\
+    return(id) 4 last-job settings waiting events $",
+    "EVAL \
+    local\nid=redis.call('RPOPLPUSH',KEYS[1],KEYS[2])\n\
+    redis.call('SET','job-'..id..'-lock',ARGV[1],'PX',30000)\n\
+    redis.call('HINCRBY','job-'..id,'attempts',1)\n\
+    return{redis.call('HGETALL','job-'..id),redis.call('ZRANGEBYSCORE',KEYS[3],0,9,'LIMIT',0,9)} \
+    3 waiting active delayed token-#",
+    "EVAL \
+    local\nid=redis.call('LINDEX',KEYS[1],-1)\n\
+    assert(redis.call('EXISTS','job-'..id)==1)\n\
+    local\nlock,fields=redis.call('GET','job-'..id..'-lock'),redis.call('HMGET','job-'..id,'a')\n\
+    redis.call('DEL','job-'..id..'-lock')\n\
+    assert(redis.call('LREM',KEYS[1],-1,id)==1)\n\
+    redis.call('ZADD',KEYS[2],id,id)\n\
+    redis.call('XTRIM',KEYS[3],'MAXLEN','~',1000)\n\
+    return(redis.call('LLEN',KEYS[1])) 3 active done events",
+];
+
+/// Only for a namespace. Sidekiq's commands for one job.
+const PUSH_AND_POP: &[&str] =
+    &["MULTI", "SADD queues default", "LPUSH queue $", "EXEC", "BRPOP queue 1"];
 
 pub fn run(cluster: &mut TrainedCluster) -> Result<()> {
-    run_mode(cluster, "ordered-sidecar", &[])?;
-    run_mode(cluster, "unordered-sidecar", &["--resp-unordered"])
+    run_mode(cluster, "ordered-sidecar", &[], &[], &[LOADS, &[(JOB, 1)]].concat())?;
+    run_mode(cluster, "unordered-sidecar", &["--resp-unordered"], &[], LOADS)?;
+    let url = command::run(cluster.administrator().args(["namespace", "create", NAMESPACE]))?;
+    let password = url.split([':', '@']).nth(2).context("the URL has no password")?;
+    let login = [["AUTH", NAMESPACE, password]];
+    let loads = [LOADS, &[(JOB, 1), (JOB, 4), (PUSH_AND_POP, 1)]].concat();
+    run_mode(cluster, "ordered-sidecar", &[], &login, &loads)
 }
 
-fn run_mode(cluster: &mut TrainedCluster, role: &str, options: &[&str]) -> Result<()> {
+fn run_mode(
+    cluster: &mut TrainedCluster,
+    role: &str,
+    options: &[&str],
+    login: &[[&str; 3]],
+    loads: &[(&[&str], usize)],
+) -> Result<()> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free(1)?[0]));
     let log = File::create(cluster.testbed.cluster.directory().join(format!("logs/{role}.log")))?;
     let mut command = cluster.command(role);
@@ -87,9 +122,9 @@ fn run_mode(cluster: &mut TrainedCluster, role: &str, options: &[&str]) -> Resul
     wait::until("the sidecar's port", REQUEST_TIMEOUT, || {
         TcpStream::connect(address).map_err(|error| error.to_string())
     })?;
-    for &(commands, depth) in LOADS {
+    for &(commands, depth) in loads {
         let sent = std::thread::scope(|scope| {
-            let spawn = |seed| scope.spawn(move || send(address, commands, depth, seed));
+            let spawn = |seed| scope.spawn(move || send(address, login, commands, depth, seed));
             let threads: Vec<_> = (0..SESSIONS as u64).map(spawn).collect();
             threads.into_iter().try_for_each(|thread| thread.join().expect("no panic"))
         });
@@ -102,8 +137,16 @@ fn run_mode(cluster: &mut TrainedCluster, role: &str, options: &[&str]) -> Resul
 }
 
 /// Repeats `commands` on a new connection for `LENGTH`.
-fn send(address: SocketAddr, commands: &[&str], depth: usize, seed: u64) -> Result<()> {
+fn send(
+    address: SocketAddr,
+    login: &[[&str; 3]],
+    commands: &[&str],
+    depth: usize,
+    seed: u64,
+) -> Result<()> {
     let mut connection = RespConnection::tcp(TcpStream::connect(address)?)?;
+    let replies = connection.pipeline(login)?;
+    ensure!(replies.iter().find_map(error_in).is_none(), "AUTH replied {replies:?}");
     let end = clock::now() + LENGTH;
     let mut random = SplitMix(seed);
     while clock::now() < end {
