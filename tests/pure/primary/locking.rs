@@ -52,7 +52,7 @@ fn recovery_finishes_a_committed_transaction_and_deletes_its_record() {
     assert!(matches!(node.commit(id, intent), Outcome::Results(_)));
     let (get, scan) = (node.send(Command::Get { key: a.clone() }), node.send(scan(0)));
     assert!(node.replies.is_empty(), "both reads wait for the intent");
-    assert!(node.run_until(|it| it.replies.len() == 2) < Span::from_millis(200));
+    assert!(node.run_until(|it| it.replies.len() == 2) <= Span::from_millis(600));
     assert!(matches!(node.reply(get), Some(Reply::Found { value, .. }) if value == "new"));
     assert!(matches!(node.reply(scan), Some(Reply::Page { records, .. }) if records.len() == 1));
     node.run_until(|it| it.worker.transaction_stats(it.now).records == 0);

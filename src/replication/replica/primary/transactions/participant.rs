@@ -111,7 +111,8 @@ impl TransactionTable {
     }
 
     /// Asks the record key sets about the intents that their coordinators have not resolved in
-    /// time.
+    /// time. Earlier queries would slow an overloaded cluster further, because all of its intents
+    /// are old (docs/overload.md).
     pub fn query_intents(
         &mut self,
         state: &ReplicaState,
@@ -119,14 +120,13 @@ impl TransactionTable {
         calls: &mut OutgoingCalls,
     ) {
         for (&nonce, prepared) in &mut self.intents {
-            if prepared.next_query <= ctx.now
+            if prepared.times_out.max(prepared.next_query) <= ctx.now
                 && !self.resolving.contains_key(&nonce)
                 && !calls.is_in_flight(CallPurpose::Query(nonce))
             {
                 prepared.next_query = ctx.now + QUERY_INTERVAL;
                 let id = Box::new(prepared.id);
-                let command =
-                    Command::QueryTransaction { id, may_abort: prepared.times_out <= ctx.now };
+                let command = Command::QueryTransaction { id, may_abort: true };
                 calls.start(ctx, state.set, CallPurpose::Query(nonce), command);
             }
         }
