@@ -377,6 +377,12 @@ mutants! {
         "an executor predicts results from a copy of a key that lacks its queued writes";
     OpenPagesLost "open-pages-lost"
         "a collection that several steps have changed is encoded without its pages";
+    UnreadDeleteLost "unread-delete-lost"
+        "a commit omits the deletion of a key that its script has not read";
+    MergedPopLost "merged-pop-lost"
+        "the trim that replaces the pops of a long script removes one element too few";
+    OpenCollectionStale "open-collection-stale"
+        "a long script continues on a collection that lacks its latest change";
     ScriptRetryUnlogged "script-retry-unlogged"
         "a script's retry that changes nothing is not logged, so the first attempt can still run";
     GroupSharesRecordSet "group-shares-record-set"

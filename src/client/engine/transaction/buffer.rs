@@ -560,6 +560,9 @@ impl BufferedKey {
                 // An earlier merged transaction may have created or deleted the key.
                 _ if self.has_earlier_steps() => Action::UNCONDITIONAL_DELETE,
                 Some(KeyRead { item: Some(_), .. }) => Action::Delete,
+                None if self.is_deleted_unread && planted(Mutant::UnreadDeleteLost) => {
+                    return Vec::new();
+                }
                 None if self.is_deleted_unread => Action::Delete,
                 Some(_) if self.events.as_slice().is_empty() => return Vec::new(),
                 // A key that was created and deleted again has changed, as far as `WATCH` is

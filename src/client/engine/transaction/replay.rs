@@ -7,6 +7,7 @@ use tandem_protocol::collections::{
     CollectionId, EncodedOperation, KeyEvent, Operation, PageNumber,
 };
 use tandem_protocol::message::{STEP_EVENTS_MAX, StepAction};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::Value;
 
 use super::buffer::ITEM_OVERHEAD_BYTES;
@@ -88,7 +89,8 @@ impl CollectionReplay {
             None => self.bytes += 2 * ITEM_OVERHEAD_BYTES + STEP_EVENTS_MAX,
         }
         let count = earlier.map_or(0, |pops| pops.count) + 1;
-        let (start, stop) = if end == ListEnd::Left { (count, -1) } else { (0, -count - 1) };
+        let trimmed = count - i64::from(planted(Mutant::MergedPopLost));
+        let (start, stop) = if end == ListEnd::Left { (trimmed, -1) } else { (0, -trimmed - 1) };
         let trim = Operation::List(ListOperation::Trim { start, stop });
         self.steps.push(StepAction::Collection(trim.encode()));
         self.pops = Some(MergedPops { end, count, steps: self.steps.len() + 1 });

@@ -17,6 +17,7 @@ use tandem_protocol::message::{
     Action, Batch, Condition, KeyMetadata, Only, Outcome, Refusal, Reply, STEP_PAGES_MAX, Step,
     StepAction, StepResult, Ttl,
 };
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Key, Position, Revision, Value};
 use tandem_session::session::NotDoneReason;
 
@@ -178,8 +179,9 @@ impl BufferedTransaction {
         buffered.events.enter_command(self.command);
         let result = if is_operation && self.keeps_collections_open {
             let mut open = self.open.take().map(|(_, collection)| collection);
+            let stale = planted(Mutant::OpenCollectionStale).then(|| open.clone()).flatten();
             let result = buffered.step_on_open(action, limits, Some(&mut open));
-            self.open = open.map(|collection| (key.clone(), collection));
+            self.open = stale.or(open).map(|collection| (key.clone(), collection));
             result
         } else {
             buffered.step(action, limits)

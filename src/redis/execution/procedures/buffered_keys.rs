@@ -14,6 +14,7 @@ use tandem_client::engine::{BufferedTransaction, MissingData, PageHint};
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
+use tandem_protocol::mutants::{Mutant, planted};
 
 use crate::commands::errors::{is_unavailable, out_of_memory};
 use crate::commands::key_command::{KeyCommand, KeyOp};
@@ -106,8 +107,6 @@ pub struct BufferLimits {
     pub transaction_bytes_max: usize,
     /// The limit on the working memory and the replies of the commands.
     pub memory_bytes_max: usize,
-    /// Only for `Mutant::OversizedWriteSkipped`.
-    pub skips_oversized_writes: bool,
 }
 
 /// The source of the guesses of a first run.
@@ -315,10 +314,10 @@ impl BufferedKeys {
                 Err(missing) => drop(self.request(ClusterRequest::Data(missing))?),
             }
         };
-        let BufferLimits { transaction_bytes_max, skips_oversized_writes, .. } = self.limits;
+        let transaction_bytes_max = self.limits.transaction_bytes_max;
         let transaction = self.transaction()?;
         // Redis would have stored the value, so the other commands do not expect this error.
-        if result == StepResult::TooLong && !skips_oversized_writes {
+        if result == StepResult::TooLong && !planted(Mutant::OversizedWriteSkipped) {
             transaction.exceed_size_limit();
         }
         check_transaction_size(transaction, transaction_bytes_max)?;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_client::engine::{BufferedTransaction, PageHint};
 use tandem_os::clock::LentClock;
-use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::mutants::inheriting;
 
 use super::buffered_keys::{
     BufferLimits, BufferedKeys, CacheGuesses, ClusterAnswer, ClusterLink, ClusterRequest,
@@ -131,7 +131,6 @@ async fn apply(
     let limits = BufferLimits {
         transaction_bytes_max: cluster.options.transaction_bytes_max,
         memory_bytes_max: cluster.session.engine().command_bytes_max(),
-        skips_oversized_writes: planted(Mutant::OversizedWriteSkipped),
     };
     let signals = CancelOnDrop(Arc::default());
     // The pool's thread owns the transaction until it is done. An empty one holds its place.
@@ -146,7 +145,7 @@ async fn apply(
         buffers: cluster.buffers.get().cloned(),
     };
     let clock = LentClock::of_current_thread();
-    thread_pool::spawn(move || {
+    thread_pool::spawn(inheriting(move || {
         clock.adopt();
         let (result, mut evaluation) = evaluate(&commands, unit, &reply_limits, evaluation);
         drop(permit);
@@ -154,7 +153,7 @@ async fn apply(
             transaction.close_collection();
             outbox.send(Message::Done(transaction, result));
         }
-    })
+    }))
     .map_err(|error| {
         RespReply::no_effect(format!("not applied: cannot start a thread: {error}"))
     })?;

@@ -189,6 +189,8 @@ named_enum! {
         PurgedKeys = "purged_keys",
         /// Replies to `KEYS`, `RANDOMKEY` and `DBSIZE`, and complete iterations of `SCAN`.
         RedisListings = "redis_listings",
+        /// Scripts that were long enough for unread deletes, and succeeded.
+        RedisLongScripts = "redis_long_scripts",
         /// Keys that a full primary let the consumer of a queue write.
         DrainingWrites = "draining_writes",
         /// Writes of paged strings.

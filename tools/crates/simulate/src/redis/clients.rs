@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, join3, join5};
+use futures_util::future::{join, join_all, join3, join5};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tandem_os::clock;
 use tandem_protocol::limits::INLINE_BYTES_MIN;
@@ -27,6 +27,7 @@ use super::connection::Connection;
 use super::import::{self, SharedSource};
 use super::ledger::{Broken, Ledger, Push, WriteOutcome};
 use super::listings;
+use super::long_scripts;
 use super::namespaces;
 use super::operator::Operator;
 use super::reports::Reports;
@@ -217,9 +218,10 @@ impl Round {
         let listings = listings::run(&self, Rng::new(common_seed.rotate_left(8)));
         let namespaces = namespaces::run(&self, Rng::new(common_seed.rotate_left(24)));
         let restores = restores::run(&self, Rng::new(common_seed.rotate_left(40)));
+        let long_scripts = long_scripts::run(&self, Rng::new(common_seed.rotate_left(48)));
         let tenants = join3(users, namespaces, restores);
-        let (_, imported, (), (users, namespaces, restored), listed) =
-            join5(join_all(clients), import, caching, tenants, listings).await;
+        let (_, imported, (), (users, namespaces, restored), (listed, scripted)) =
+            join5(join_all(clients), import, caching, tenants, join(listings, long_scripts)).await;
         // A sidecar may still be pushing an element back for a client that has left.
         all_served.recv().await;
         self.ledger.borrow_mut().on_clients_done();
@@ -231,7 +233,7 @@ impl Round {
         let Frame::Array(snapshot) = snapshot else { unreachable!("EXEC replied {snapshot:?}") };
         let snapshot = Vec::from_iter(snapshot.iter().map(elements_of));
         let result = self.ledger.borrow().check(&snapshot).and(imported).and(users).and(listed);
-        let result = result.and(namespaces).and(restored);
+        let result = result.and(namespaces).and(restored).and(scripted);
         self.insist(&mut rng, &format!("DEL {}", lists.join(" "))).await;
         self.ledger.borrow_mut().final_check = Some(result);
     }

@@ -16,6 +16,7 @@ mod executors;
 mod import;
 mod ledger;
 mod listings;
+mod long_scripts;
 mod namespaces;
 mod operator;
 mod reports;
