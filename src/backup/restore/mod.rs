@@ -27,7 +27,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
-use tandem_protocol::keyspace::Keyspace;
+use tandem_protocol::keyspace::{Keyspace, has_prefix};
 use tandem_protocol::types::Key;
 
 use self::keep_alive::with_keep_alive;
@@ -103,6 +103,9 @@ impl<'a> Restore<'a> {
         let keyspace = context.keyspace;
         let mut prefixes =
             Vec::from_iter(options.prefixes.iter().map(|it| keyspace.qualify_prefix(it)));
+        // A dry run would count the keys under overlapping prefixes twice.
+        prefixes.sort();
+        prefixes.dedup_by(|longer, shorter| has_prefix(longer, shorter));
         if prefixes.is_empty() && keyspace != Keyspace::Shared {
             prefixes.push(Key::copy_from_slice(keyspace.prefix()));
         }
