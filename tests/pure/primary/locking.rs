@@ -72,6 +72,21 @@ fn recovery_aborts_an_abandoned_transaction_for_good() {
 }
 
 #[test]
+fn the_waiting_prepares_of_dead_coordinators_do_not_prolong_a_lock() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let prepares = [(); 8].map(|()| {
+        let role = BatchRole::Prepare { id: node.begin(), may_wait: true, timeout_ms: 500 };
+        node.send(in_role(batch([put(&a, "dead")]), role))
+    });
+    let get = node.send(Command::Get { key: a.clone() });
+    assert!(node.run_until(|it| it.replies.len() == 9) <= Span::from_millis(600));
+    assert!(matches!(node.reply(get), Some(Reply::Absent { .. })));
+    for prepare in prepares.into_iter().skip(1) {
+        assert_eq!(node.reply(prepare).map(outcome), Some(Outcome::LockConflict));
+    }
+}
+
+#[test]
 fn a_transaction_is_blocked_while_its_record_key_set_is_unreachable() {
     let mut node = Node::new();
     node.unreachable.insert(KeySet(2));

@@ -181,17 +181,35 @@ impl Primary {
             _ if !self.can_append(state, ctx) => return,
             // Only the `Resolve` of the record key set's next round names the last part.
             Outcome::Committed { .. } if self.tables.transactions.may_lack_parts(nonce) => return,
-            Outcome::Committed { record } => self.resolve(state, ctx, nonce, Some(record)),
+            Outcome::Committed { record } => {
+                self.dismiss_waiting_prepares(state, ctx);
+                self.resolve(state, ctx, nonce, Some(record));
+            }
             Outcome::Aborted => {
                 if id.start.loss_epoch < answered_at.loss_epoch && id.start != Revision::default() {
                     let record_set = id.record_set;
                     ctx.note(WorkerEvent::IntentOutlivedLossEpoch { set: state.set, record_set });
                 }
+                self.dismiss_waiting_prepares(state, ctx);
                 self.resolve(state, ctx, nonce, None);
             }
             _ => return,
         }
         ctx.counters.transactions.recovered_intents += 1;
+    }
+
+    /// The host of a silent coordinator may have had others. Their prepares would get the locks one
+    /// after the other, and each would keep them for its timeout. Only live coordinators retry.
+    fn dismiss_waiting_prepares(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        let transactions = &self.tables.transactions;
+        let is_unprepared = |queued: &QueuedRequest| {
+            matches!(queued.batch(), Some(BatchCommand { role: BatchRole::Prepare { id, .. }, .. })
+                if transactions.intent_id(id.nonce).is_none())
+                && !planted(Mutant::WaitingPrepareKept)
+        };
+        for handle in self.requests.extract(is_unprepared) {
+            state.reply_executed(ctx, handle, Outcome::LockConflict);
+        }
     }
 
     pub(super) fn on_query(
