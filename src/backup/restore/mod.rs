@@ -103,9 +103,6 @@ impl<'a> Restore<'a> {
         let keyspace = context.keyspace;
         let mut prefixes =
             Vec::from_iter(options.prefixes.iter().map(|it| keyspace.qualify_prefix(it)));
-        // A dry run would count the keys under overlapping prefixes twice.
-        prefixes.sort();
-        prefixes.dedup_by(|longer, shorter| has_prefix(longer, shorter));
         if prefixes.is_empty() && keyspace != Keyspace::Shared {
             prefixes.push(Key::copy_from_slice(keyspace.prefix()));
         }
@@ -197,7 +194,11 @@ impl<'a> Restore<'a> {
         let signals = context.frontend.catch_signals();
         let signals = signals.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
         let mut deleted = 0;
-        for prefix in self.prefixes.iter().filter(|_| options.replaces) {
+        // A dry run would count the keys under overlapping prefixes twice.
+        let mut replaced = Vec::from_iter(self.prefixes.iter().filter(|_| options.replaces));
+        replaced.sort();
+        replaced.dedup_by(|longer, shorter| has_prefix(longer, shorter));
+        for prefix in replaced {
             let count = block_on(replace::delete_keys(&context.session(), prefix, options.dry_run));
             deleted += count.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
         }

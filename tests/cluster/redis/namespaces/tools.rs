@@ -161,9 +161,10 @@ fn a_backup_restores_all_namespaces_with_their_passwords_but_no_deleted_one() {
     let replace =
         format!("admin restore {backup} --namespace other --from-namespace shop --replace");
     assert!(admin(&target, &format!("{replace} --dry-run")).contains("deleted first: 1 key\n"));
-    let overlapping = format!("{replace} --dry-run --prefix precious --prefix pre");
-    assert!(admin(&target, &overlapping).contains("deleted first: 1 key\n"));
     assert_eq!(other.ask(&["DBSIZE"]), Integer(1));
+    other.ask(&["SET", "string", "1"]);
+    let overlapping = format!("{replace} --dry-run --prefix string --prefix str");
+    assert!(admin(&target, &overlapping).contains("deleted first: 1 key\n"));
     assert_error(&restored.connect().ask(&["AUTH", &passwords[0]]), "WRONGPASS");
 }
 
