@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redis_protocol::resp2::types::OwnedFrame::Error;
 use tandem_local::ClusterSpec;
+use tandem_os::clock;
 
 use super::namespaces::{create, log_in};
 use super::start_with_metrics;
@@ -45,6 +46,10 @@ const COUNTERS: [&str; 4] = [
     "tandem_peer_sent_bytes_total{for=\"replication\"}",
 ];
 
+/// The periodic messages of a key set that gets writes. They grow with the duration of a load, and
+/// so with the other work of the machine.
+const PERIODIC_BYTES_PER_SECOND: f64 = 11_000.0;
+
 /// The sums of `COUNTERS` over the servers, once they include all writes so far. Some are updated
 /// only once a second, so this waits until a later write has been counted.
 fn counts(ports: [u16; 2], redis: &mut Redis) -> [f64; 4] {
@@ -74,8 +79,11 @@ fn operations_stay_within_their_counts() {
         // A busy machine can repeat a request, or make a primary decline a script.
         wait::until(name, Duration::from_secs(120), || {
             let before = counts([port, port + 1], redis);
+            let started = clock::now();
             load(redis);
-            let after = counts([port, port + 1], redis);
+            let seconds = Duration::from(clock::now().since(started)).as_secs_f64();
+            let mut after = counts([port, port + 1], redis);
+            after[3] -= seconds * PERIODIC_BYTES_PER_SECOND;
             let used = [0, 1, 2, 3].map(|it| (after[it] - before[it]) / f64::from(operations));
             let is_within = used.iter().zip(limits).all(|(used, limit)| *used <= limit);
             is_within.then_some(()).ok_or(format!("{used:.2?} of {COUNTERS:?} exceed {limits:?}"))
