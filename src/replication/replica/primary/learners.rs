@@ -67,7 +67,7 @@ impl Primary {
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });
         // Commits do not wait for a new learner, so entries could leave the window before a flush.
         send_new_entries(follower, state, ctx);
-        if self.tables.has_format_row && state.log.prepared() == committed {
+        if state.log.prepared() == committed {
             let known = EpochHistory::starting_at(committed, &state.dedup.snapshot());
             self.unidentified_op = known.epoch_of(committed).is_none().then_some(committed);
             self.identify_history(state, ctx);
@@ -81,6 +81,8 @@ impl Primary {
         if self.unidentified_op.is_some()
             && self.can_append(state, ctx)
             && self.unidentified_op.take() == Some(state.log.prepared())
+            // A primary knows this only once it is open, which may be after the resync has started.
+            && self.tables.has_format_row
         {
             let op = self.ops.take_op(state, ctx);
             state.log.push(Rc::new(ReplicationLogEntry::no_op(state.epoch(), op)));

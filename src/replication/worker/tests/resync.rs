@@ -4,7 +4,11 @@
 //! writes, or different writes at the same ops.
 
 use tandem_protocol::message::ResyncFlowState;
-use tandem_protocol::types::{LogEntryId, Record, Revision};
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::system::ResidentRow;
+use tandem_protocol::types::{
+    EntryChange, LogEntryId, Record, ReplicationLogEntry, Revision, RowsChange,
+};
 
 use super::*;
 use crate::effect::ResyncCapacity;
@@ -73,6 +77,29 @@ fn the_same_history_allows_an_incremental_resync() {
 #[test]
 fn a_diverged_history_needs_a_full_resync() {
     assert!(!is_incremental(learner_messages(1)), "it would count as complete, but differ");
+}
+
+/// Without that entry, the learner would need another full copy after its restart.
+#[test]
+fn an_idle_primary_identifies_its_history_even_if_it_opens_after_the_resync_has_started() {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.join(configuration(1, 9, &[1, 3]));
+    let rows = vec![ResidentRow::Format(FormatVersion::V2).put()];
+    let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
+    let entry = ReplicationLogEntry { change, ..ReplicationLogEntry::no_op(Epoch(1), Op(1)) };
+    harness.peer(20, harness.prepare(1, vec![entry.into()], 1));
+    harness.settle();
+    harness.learn(configuration(2, 1, &[3]), &[9]);
+    harness.up(3, 30);
+    harness.add_learner(2, 2);
+    harness.up(2, 10);
+    assert!(harness.sent().any(|it| matches!(it, PeerMessage::RunStart { .. })));
+    assert!(!harness.is_open());
+    harness.peer(30, harness.ack(2, 1));
+    assert!(harness.is_open());
+    harness.pass(100);
+    let has_entry = |message: &PeerMessage| matches!(message, PeerMessage::Prepare { entries, .. } if !entries.is_empty());
+    assert!(harness.sent().any(has_entry));
 }
 
 /// The writes that the learner reports as its base.
