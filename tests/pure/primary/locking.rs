@@ -41,7 +41,9 @@ fn a_prepare_that_may_not_wait_conflicts_with_the_lock_of_a_channel() {
     let mut node = Node::new();
     let publish = || batch([Step::publish(key(0, 0), "message".into())]);
     assert!(matches!(outcome(node.try_prepare(publish())), Outcome::Results(_)));
+    let sent_at = node.now;
     assert_eq!(outcome(node.try_prepare(publish())), Outcome::LockConflict);
+    assert_eq!(node.now, sent_at, "it has not waited for the recovery of the first intent");
 }
 
 #[test]

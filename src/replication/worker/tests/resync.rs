@@ -81,7 +81,7 @@ fn a_diverged_history_needs_a_full_resync() {
 
 /// Without that entry, the learner would need another full copy after its restart.
 #[test]
-fn an_idle_primary_identifies_its_history_even_if_it_opens_after_the_resync_has_started() {
+fn a_primary_that_opens_during_a_resync_identifies_its_history() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.join(configuration(1, 9, &[1, 3]));
     let rows = vec![ResidentRow::Format(FormatVersion::V2).put()];
@@ -98,7 +98,10 @@ fn an_idle_primary_identifies_its_history_even_if_it_opens_after_the_resync_has_
     harness.peer(30, harness.ack(2, 1));
     assert!(harness.is_open());
     harness.pass(100);
-    let has_entry = |message: &PeerMessage| matches!(message, PeerMessage::Prepare { entries, .. } if !entries.is_empty());
+    let has_entry = |message: &PeerMessage| match message {
+        PeerMessage::Prepare { entries, .. } => !entries.is_empty(),
+        _ => false,
+    };
     assert!(harness.sent().any(has_entry));
 }
 
