@@ -132,6 +132,15 @@ impl RandomDriver<'_> {
 
     /// All disks are full, and one server restarts: it must get its own replicas back.
     fn restart_among_full_servers(&mut self, rng: &mut Rng) {
+        // Below the write floor, the entry that identifies a new member's copy is logged only at
+        // the primary's next tick after it has joined (rule 5).
+        for _ in 0..50 {
+            let configurations = self.world.truth.configurations.clone();
+            self.wait_for(Span::from_millis(250));
+            if self.world.truth.configurations == configurations {
+                break;
+            }
+        }
         for server in self.world.server_ids() {
             self.impose(LastingFault::FullDisk(server));
         }
