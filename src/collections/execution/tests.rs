@@ -196,8 +196,12 @@ fn a_sorted_insert_has_the_same_effect_for_a_fraction_of_the_work() {
         .zip(0..)
         .map(|(member, it)| ScoredMember { member, score: f64::from(it * 7_919 % 20_000) });
     let condition = ScoreCondition { only_greater: true, ..ScoreCondition::default() };
+    let add =
+        Operation::SortedSet(SortedSetOperation::Add { members: scored.collect(), condition });
+    // Its saving is in descents, which do not count as work.
+    assert!(add.clone().sorted() != add);
     for (operation, saving) in [
-        (Operation::SortedSet(SortedSetOperation::Add { members: scored.collect(), condition }), 1),
+        (add, 1),
         (Operation::Set(SetOperation::Add(names().collect())), 3),
         (Operation::Hash(HashOperation::Set(names().zip(names().rev()).collect())), 3),
         (Operation::Hash(HashOperation::Set(small.collect())), 1),

@@ -4,7 +4,7 @@
 -- the library sees only the globals for registration, and afterwards those of a script.
 
 local prelude, globals, read_only, redis = ...
-local error, next, rawget, select, type = error, next, rawget, select, type
+local error, next, select, type = error, next, select, type
 local find, lower = string.find, string.lower
 
 local FLAGS = { "no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys" }
@@ -31,12 +31,25 @@ local function flags_of(given)
     return is_given
 end
 
+-- As in Redis, a number counts as a string.
+local function as_string(value)
+    if type(value) == "number" then return value .. "" end
+    return value
+end
+
 local function named_arguments(given)
     if type(given) ~= "table" then
         refuse("calling server.register_function with a single argument is only applicable to Lua " ..
             "table (representing named arguments).")
     end
+    local arguments = {}
     for name, value in next, given do
+        name, value = as_string(name), as_string(value)
+        if type(name) ~= "string" then
+            refuse("named argument key given to server.register_function is not a string")
+        end
+        name = lower(name)
+        arguments[name] = value
         local wanted = ARGUMENT_TYPES[name]
         if not wanted and name ~= "flags" then
             refuse("unknown argument given to server.register_function")
@@ -44,29 +57,32 @@ local function named_arguments(given)
             refuse(name .. " argument given to server.register_function must be a " .. wanted)
         end
     end
-    local flags = rawget(given, "flags")
+    local flags = arguments.flags
     flags = flags ~= nil and flags_of(flags)
-    return rawget(given, "function_name") or refuse("server.register_function must get a function name argument"),
-        rawget(given, "callback") or refuse("server.register_function must get a callback argument"),
-        rawget(given, "description"), flags
+    return arguments.function_name or refuse("server.register_function must get a function name argument"),
+        arguments.callback or refuse("server.register_function must get a callback argument"),
+        arguments.description, flags
 end
 
 -- `FUNCTION LOAD` has checked the library, so a call only looks for its own callback.
 local wanted, found
 
 local function select_function(name, callback)
-    if not wanted then
-        refuse(ONLY_AT_TOP_LEVEL)
-    elseif name == wanted then
-        found = callback
-    elseif not callback and name.function_name == wanted then
-        found = name.callback
+    if not wanted then refuse(ONLY_AT_TOP_LEVEL) end
+    if not callback then
+        if name.function_name and name.callback then
+            name, callback = name.function_name, name.callback
+        else
+            name, callback = named_arguments(name)
+        end
     end
+    if name == wanted or as_string(name) == wanted then found = callback end
 end
 
 local function register_function(...)
     if not callbacks then refuse(ONLY_AT_TOP_LEVEL) end
     local count, name, callback, description, flags = select("#", ...), ...
+    name = as_string(name)
     if count == 1 then
         name, callback, description, flags = named_arguments(name)
     elseif count ~= 2 then

@@ -59,6 +59,17 @@ fn a_function_runs_in_an_outage_unless_its_sidecar_has_replaced_it() {
 }
 
 #[test]
+fn a_name_may_be_a_number_and_named_arguments_have_any_case() {
+    let cluster = small_cluster(1);
+    let sidecar = Sidecar::start(&cluster, &[]);
+    let mut redis = sidecar.connect();
+    let code = "#!lua name=odd\nredis.register_function(7, function() return 1 end) \
+                redis.register_function{FUNCTION_NAME=8, Callback=function() return 2 end}";
+    assert_eq!(redis.ask(&["FUNCTION", "LOAD", code]), text("odd"));
+    assert_eq!(redis.pipeline(&["FCALL 7 0", "FCALL 8 0"]), [Integer(1), Integer(2)]);
+}
+
+#[test]
 fn backups_and_rdb_files_have_the_functions() {
     let source = small_cluster(2);
     let sidecar = Sidecar::start(&source, &[]);

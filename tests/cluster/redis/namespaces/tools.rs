@@ -165,6 +165,9 @@ fn a_backup_restores_all_namespaces_with_their_passwords_but_no_deleted_one() {
     other.ask(&["SET", "string", "1"]);
     let overlapping = format!("{replace} --dry-run --prefix string --prefix str");
     assert!(admin(&target, &overlapping).contains("deleted first: 1 key\n"));
+    admin(&target, "namespace set other --size 1KiB");
+    let planned = target.run("ops", &Vec::from_iter(replace.split(' ').chain(["--dry-run"])));
+    assert!(planned.stderr.contains("the size of other is 1024 bytes"), "{planned:?}");
     assert_error(&restored.connect().ask(&["AUTH", &passwords[0]]), "WRONGPASS");
 }
 

@@ -10,6 +10,7 @@ use tandem_backup::namespaces::{SHARED_NAME, SavedNamespace};
 use tandem_backup::restore::{Restore, RestoreOptions, RestoreTime};
 use tandem_protocol::database::DatabaseNumber;
 use tandem_protocol::keyspace::Keyspace;
+use tandem_protocol::settings::Namespace;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
@@ -46,6 +47,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     from_namespace: Option<String>,
     /// With --namespace: delete its keys first, so that it has exactly those of the backup.
+    /// --prefix and --database also limit which keys are deleted.
     #[arg(long, conflicts_with = "omitted_by")]
     replace: bool,
     /// Restore only the damaged keys that the incomplete backup in DIR omits, and keep all
@@ -179,9 +181,23 @@ impl ClientTask for RestoreOptions {
         // All checks have passed: from here on the cluster is changed, unless this is a dry run.
         let raised = (!self.dry_run).then(|| raise_revisions(context, &restore));
         let written = restore.write().map_err(|it| summary::incomplete(it, &restore, self))?;
+        let restored_bytes = written.written().plus(written.unchanged).bytes;
         summary::print(written, context.format, self, &restore, raised)?;
+        warn_about_size(context, restored_bytes);
         restore.require_complete()?;
         restore.refusal().map_or(Ok(Exit::Success), |refusal| Err(refusal.into()))
+    }
+}
+
+/// An administrator can write beyond the size of a namespace, but its application cannot.
+fn warn_about_size(context: &CommandContext, restored_bytes: u64) {
+    if let Ok(Some(Namespace { name, options, .. })) = namespaces::selected(context)
+        && let Some(bytes_max) = options.bytes_max.filter(|max| restored_bytes >= *max)
+    {
+        print_stderr(format_args!(
+            "tandem: warning: the keys take {restored_bytes} bytes, and the size of {name} is \
+             {bytes_max} bytes; raise it with `tandem namespace set {name} --size SIZE`"
+        ));
     }
 }
 
