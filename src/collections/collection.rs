@@ -238,6 +238,11 @@ impl<'a> Collection<'a> {
         Tree::new(&mut self.header.roots[index], &mut self.pages)
     }
 
+    /// All further trees are empty.
+    pub fn tree_count(&self) -> usize {
+        self.header.roots.len()
+    }
+
     /// This part's share of the elements that the operation names.
     pub fn elements<'o, T>(&mut self, elements: &'o [T]) -> &'o [T] {
         self.part.items(FIRST, elements)

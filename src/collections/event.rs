@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::hash::HashOperation;
+use crate::hash::{FieldTtlAction, FieldTtlOperation, HashOperation};
 use crate::list::{ListEnd, ListOperation};
 use crate::operation::Operation;
 use crate::set::SetOperation;
@@ -108,6 +108,9 @@ key_events! {
     ConsumerCreate: "xgroup-createconsumer", Stream;
     ConsumerDelete: "xgroup-delconsumer", Stream;
     Evicted: "evicted", Evicted;
+    HashExpire: "hexpire", Hash;
+    HashPersist: "hpersist", Hash;
+    HashExpired: "hexpired", Hash;
 }
 
 impl Operation {
@@ -140,6 +143,10 @@ impl Operation {
                 [push(*to), pop(*from)].map(Some)
             }
             Operation::List(it) => [list_event(it), None],
+            Operation::Hash(HashOperation::Ttl(FieldTtlOperation {
+                action: put @ FieldTtlAction::Put { .. },
+                ..
+            })) => [Some(KeyEvent::HashPut), put.sets_deadline().then_some(KeyEvent::HashExpire)],
             Operation::Hash(it) => [hash_event(it), None],
             Operation::Set(it) => [set_event(it), None],
             Operation::SortedSet(it) => [sorted_set_event(it), None],

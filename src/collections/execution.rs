@@ -115,6 +115,11 @@ impl<'o> Execution<'o> {
         self.may_stay_open = self.operation.kind() != Some(ValueKind::PagedString);
     }
 
+    /// See `Operation::set_time`. It precedes the first `resume`.
+    pub fn set_time(&mut self, now: u64) {
+        self.operation.to_mut().set_time(now);
+    }
+
     pub fn take_open(&mut self) -> Option<OpenCollection> {
         self.open.take()
     }

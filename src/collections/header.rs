@@ -150,6 +150,18 @@ impl CollectionHeader {
         Ok(CollectionHeader { id, next_page, metadata: encoded.slice_ref(metadata), roots })
     }
 
+    /// Whether an encoded header has metadata, without decoding its roots.
+    pub fn has_metadata(encoded: &[u8]) -> bool {
+        type Start<'a> = (Option<CollectionId>, PageNumber, &'a [u8]);
+        postcard::take_from_bytes::<Start<'_>>(encoded).is_ok_and(|(start, _)| !start.2.is_empty())
+    }
+
+    /// The number of roots in an encoded header, without decoding them.
+    pub fn tree_count(encoded: &[u8]) -> Option<usize> {
+        type Start<'a> = (Option<CollectionId>, PageNumber, &'a [u8], usize);
+        postcard::take_from_bytes::<Start<'_>>(encoded).ok().map(|((.., count), _)| count)
+    }
+
     pub fn encode(&self) -> Bytes {
         #[cfg(feature = "counters")]
         ENCODED_HEADERS.set(ENCODED_HEADERS.get() + 1);

@@ -49,11 +49,13 @@ fn merge_list(all: &mut ListReply, next: ListReply) {
 }
 
 fn merge_hash(all: &mut HashReply, next: HashReply) {
-    use HashReply::{Count, Entries, Fields, Page, Values};
+    use HashReply::{Count, Deadlines, Entries, Fields, Page, TtlOutcomes, Values};
     match (all, next) {
         (Count(all), Count(next)) => *all += next,
         (Values(all), Values(next)) => all.extend(next),
         (Fields(all), Fields(next)) => all.extend(next),
+        (Deadlines { deadlines: all, .. }, Deadlines { deadlines: next, .. }) => all.extend(next),
+        (TtlOutcomes(all), TtlOutcomes(next)) => all.extend(next),
         (Entries(all), Entries(next)) | (Page { entries: all, .. }, Page { entries: next, .. }) => {
             all.extend(next)
         }

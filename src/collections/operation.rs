@@ -84,6 +84,31 @@ impl Operation {
         }
     }
 
+    /// Whether the operation must get the time of the TTL clock before it runs.
+    #[must_use]
+    pub fn needs_time(&self) -> bool {
+        matches!(self, Operation::Hash(HashOperation::Ttl(operation)) if operation.now.is_none())
+    }
+
+    /// Supplies the time, if the operation `needs_time`.
+    pub fn set_time(&mut self, now: u64) {
+        if let Operation::Hash(HashOperation::Ttl(operation)) = self {
+            operation.now.get_or_insert(now);
+        }
+    }
+
+    /// Whether the operation may give a field of a hash a TTL.
+    #[must_use]
+    pub fn stores_field_ttl(&self) -> bool {
+        match self {
+            Operation::Hash(HashOperation::Ttl(operation)) => operation.action.sets_deadline(),
+            Operation::Raw(RawOperation::Append(chunk)) if chunk.kind == ValueKind::Hash => {
+                chunk.entries.iter().any(|(tree, _)| hash::is_deadline_tree(*tree))
+            }
+            _ => false,
+        }
+    }
+
     #[must_use]
     pub fn encode(&self) -> EncodedOperation {
         EncodedOperation { access: self.access(), bytes: encode(self) }

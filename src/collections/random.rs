@@ -72,20 +72,26 @@ impl RandomPick {
 
     /// Reads this part's share of the entries from tree 0, unless the pick `is_whole`.
     pub(crate) fn read(self, collection: &mut Collection<'_>) -> Result<Vec<TreeEntry>, Stop> {
+        let len = collection.tree(0).len();
+        let ranks = self.ranks(collection, len)?;
+        read_ranks(collection, &ranks)
+    }
+
+    /// This part's share of the chosen ranks among `len` elements.
+    pub(crate) fn ranks(self, collection: &mut Collection<'_>, len: u64) -> Result<Vec<u64>, Stop> {
         if self.allows_repeats && self.count > REPEATED_ELEMENTS_MAX {
             return Err(Stop::TooLarge);
         }
-        let (len, share) = (collection.tree(0).len(), collection.part.ranks(FIRST, 0..self.count));
+        let share = collection.part.ranks(FIRST, 0..self.count);
         collection.check_entries(self.count - share.start)?;
         collection.charge(share.end - share.start, 0)?;
         let mut numbers = SeededNumbers { seed: self.seed, counter: share.start };
-        let ranks: Vec<u64> = match self.allows_repeats {
+        Ok(match self.allows_repeats {
             true => share.map(|_| numbers.below(len)).collect(),
             false => {
                 collection.draws.first(self.seed, share.end, len)[share.start as usize..].into()
             }
-        };
-        read_ranks(collection, &ranks)
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::hash::HashOperation;
+use crate::hash::{FieldPutCondition, FieldTtlAction, FieldTtlOperation, HashOperation};
 use crate::hashed::{self, SMALL_LEN_MAX};
 use crate::list::ListOperation;
 use crate::operation::Operation;
@@ -60,6 +60,7 @@ impl Operation {
             Hash(HashOperation::Remove(fields) | HashOperation::Take(fields)) => {
                 pieces.of(fields, Bytes::len, |fields| Hash(HashOperation::Remove(fields)))
             }
+            Hash(HashOperation::Ttl(operation)) => pieces.of_field_ttls(operation),
             Set(SetOperation::Add(members)) => {
                 pieces.of(members, Bytes::len, |members| Set(SetOperation::Add(members)))
             }
@@ -114,6 +115,29 @@ struct Pieces {
 }
 
 impl Pieces {
+    /// The operation has changed its hash, so the condition of a `Put` has held.
+    fn of_field_ttls(
+        &self,
+        FieldTtlOperation { now, action }: FieldTtlOperation,
+    ) -> Vec<Operation> {
+        use FieldTtlAction::{Change, Get, Put};
+        let piece = |action| Operation::Hash(HashOperation::Ttl(FieldTtlOperation { now, action }));
+        match action {
+            Change { fields, change, condition } => {
+                self.of(fields, Bytes::len, |fields| piece(Change { fields, change, condition }))
+            }
+            Get { fields, change } => {
+                self.of(fields, Bytes::len, |fields| piece(Get { fields, change }))
+            }
+            Put { pairs, change, .. } => self.of(
+                pairs,
+                |(field, value)| field.len() + value.len(),
+                |pairs| piece(Put { pairs, change, condition: FieldPutCondition::default() }),
+            ),
+            other => vec![piece(other)],
+        }
+    }
+
     fn of_string(&self, bytes: &Bytes, edit: impl Fn(u64, Bytes) -> StringEdit) -> Vec<Operation> {
         let chunks = (0..).step_by(self.bytes_max).zip(bytes.chunks(self.bytes_max));
         let edits = chunks.map(|(start, chunk)| edit(start, bytes.slice_ref(chunk)));

@@ -1,14 +1,14 @@
 //! `[[cache]]`: the keys that may be evicted.
 
 use tandem_protocol::database::Database;
-use tandem_protocol::settings::{CacheRule, CacheRules};
+use tandem_protocol::settings::{CacheRule, CacheRules, EvictionPolicy};
 use tandem_protocol::types::Key;
 use toml::Spanned;
 
 use super::error::ConfigError;
 use super::section::TomlSection;
 
-pub(super) const CACHE: &[&str] = &["database", "prefix", "except", "size"];
+pub(super) const CACHE: &[&str] = &["database", "prefix", "except", "size", "policy"];
 
 /// The limit on the prefixes of one cache together.
 const PREFIX_BYTES_MAX: usize = 1 << 10;
@@ -50,9 +50,25 @@ pub(super) fn cache_rules(root: &TomlSection<'_>) -> Result<CacheRules, ConfigEr
         if caches.0.keys().any(overlaps) {
             return wrong("prefix", "overlaps another cache", "remove one [[cache]] section");
         }
-        caches.0.insert(prefix, CacheRule { bytes_max: section.capacity("size")?, except });
+        let policy = eviction_policy(&section, "policy")?;
+        if policy == EvictionPolicy::VolatileLru {
+            let remedy = "use a namespace, or list the keys to keep in `except`";
+            return wrong("policy", "only a namespace can have this policy", remedy);
+        }
+        caches.0.insert(prefix, CacheRule { bytes_max: section.capacity("size")?, except, policy });
     }
     Ok(caches)
+}
+
+pub(super) fn eviction_policy(
+    section: &TomlSection<'_>,
+    key: &'static str,
+) -> Result<EvictionPolicy, ConfigError> {
+    let Some(name) = section.text(key)? else { return Ok(EvictionPolicy::default()) };
+    EvictionPolicy::named(name.get_ref()).ok_or_else(|| {
+        let names = EvictionPolicy::ALL.map(EvictionPolicy::name).join(", ");
+        section.error_at(key, "unknown policy", format!("use one of {names}"))
+    })
 }
 
 #[cfg(test)]
@@ -85,6 +101,8 @@ mod tests {
         for (text, cause) in [
             ("size = \"1GiB\"", "name the cache"),
             ("prefix = \"\"", "name the cache"),
+            ("database = 1\npolicy = \"lfu\"", "use one of allkeys-lru"),
+            ("database = 1\npolicy = \"volatile-lru\"", "only a namespace"),
             ("prefix = \"page:\"\nexcept = [\"lock:\"]", "not a part"),
             ("prefix = \"page:\"\n[[cache]]\ndatabase = 0", "overlaps"),
         ] {

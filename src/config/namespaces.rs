@@ -9,8 +9,16 @@ use super::error::{ConfigError, ConfigSource};
 use super::section::TomlSection;
 use super::{parse, read_text};
 
-pub(super) const NAMESPACE: &[&str] =
-    &["name", "size", "databases", "cache_databases", "flush", "sharded", "password_file"];
+pub(super) const NAMESPACE: &[&str] = &[
+    "name",
+    "size",
+    "databases",
+    "cache_databases",
+    "cache_policy",
+    "flush",
+    "sharded",
+    "password_file",
+];
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DeclaredNamespace {
@@ -52,6 +60,7 @@ pub(super) fn declared(root: &TomlSection<'_>) -> Result<Vec<DeclaredNamespace>,
             bytes_max: section.capacity("size")?,
             databases,
             cache_databases: caches.into_iter().flatten().map(|number| number as u8).collect(),
+            cache_policy: crate::caches::eviction_policy(&section, "cache_policy")?,
             may_flush: section.flag("flush")?.unwrap_or(default.may_flush),
             ..default
         };

@@ -12,6 +12,9 @@ use crate::{ConfigError, CredentialFiles, parse, read_text};
 
 const USER: &[&str] = &["name", "password_sha256", "client", "certificate", "key"];
 
+const EMPTY_PASSWORD_HASH: &str =
+    "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+
 /// Each user has connections to all servers, on each thread of its sidecar.
 const USERS_MAX: usize = 256;
 
@@ -62,9 +65,18 @@ fn users(source: ConfigSource<'_>) -> Result<Vec<RedisUser>, ConfigError> {
         let hashes =
             hashes.map(|hash| hash.get_ref().trim().parse().map(|CertificateId(hash)| hash));
         let remedy = "use the 64 digits that `printf %s PASSWORD | sha256sum` prints";
-        let password_hashes = hashes
+        let password_hashes: Vec<[u8; 32]> = hashes
             .collect::<Result<_, _>>()
             .map_err(|_| section.error_at("password_sha256", "not a SHA-256 hash", remedy))?;
+        if EMPTY_PASSWORD_HASH.parse().is_ok_and(|CertificateId(it)| password_hashes.contains(&it))
+        {
+            let remedy = "hash a password that is not empty; the variable may have been unset";
+            return Err(section.error_at(
+                "password_sha256",
+                "the hash of an empty password",
+                remedy,
+            ));
+        }
         let client = section.text("client")?.map(|client| client.into_inner().to_owned());
         if client.as_ref().is_some_and(|client| identity::check_name(client).is_err()) {
             let remedy = "use the name of a [[client]]";

@@ -3,8 +3,12 @@
 //! A binary lists the features that it reads in `tandem version -o json`. A server refuses to
 //! restart into an older binary that lacks a feature of its data.
 
+use std::fs::File;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use tandem_os::persist;
 
 /// The features that this process has read or written, as a bit set.
 static SEEN: AtomicU32 = AtomicU32::new(0);
@@ -18,11 +22,17 @@ pub enum StorageFeature {
     LostWrites,
     /// The keys of namespaces, and their list in the cluster settings (rules 83 and 84).
     Namespaces,
+    /// Hashes whose fields have TTLs, which an older primary would not maintain (rule 85).
+    FieldTtls,
 }
 
 impl StorageFeature {
-    pub const ALL: [StorageFeature; 3] =
-        [StorageFeature::DamagedRanges, StorageFeature::LostWrites, StorageFeature::Namespaces];
+    pub const ALL: [StorageFeature; 4] = [
+        StorageFeature::DamagedRanges,
+        StorageFeature::LostWrites,
+        StorageFeature::Namespaces,
+        StorageFeature::FieldTtls,
+    ];
 
     /// The name, which never changes.
     #[must_use]
@@ -31,6 +41,7 @@ impl StorageFeature {
             StorageFeature::DamagedRanges => "damaged-ranges",
             StorageFeature::LostWrites => "lost-writes",
             StorageFeature::Namespaces => "namespaces",
+            StorageFeature::FieldTtls => "field-ttls",
         }
     }
 
@@ -47,8 +58,22 @@ impl StorageFeature {
             StorageFeature::DamagedRanges => Some("store/lost-rows"),
             StorageFeature::LostWrites => Some("log/lost-writes"),
             StorageFeature::Namespaces => None,
+            StorageFeature::FieldTtls => Some("store/field-ttls"),
         };
-        SEEN.load(Ordering::Relaxed) & 1 << self as u32 != 0
-            || marker.is_some_and(|it| worker.join(it).exists())
+        self.is_noted() || marker.is_some_and(|it| worker.join(it).exists())
     }
+
+    fn is_noted(self) -> bool {
+        SEEN.load(Ordering::Relaxed) & 1 << self as u32 != 0
+    }
+}
+
+/// Precedes a checkpoint in the directory `store`. After it, only the rows would show the feature.
+pub(crate) fn mark_field_ttls(store: &Path) -> io::Result<()> {
+    let marker = store.join(StorageFeature::FieldTtls.name());
+    if StorageFeature::FieldTtls.is_noted() && !marker.exists() {
+        File::create(marker)?;
+        persist::sync_directory(store)?;
+    }
+    Ok(())
 }

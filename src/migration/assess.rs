@@ -13,9 +13,11 @@ use tandem_redis::missing_feature;
 use crate::source::{Source, setting};
 
 /// The commands of operators, replicas and Sentinels, which say nothing about an application.
-const OPERATOR_COMMANDS: &str = "acl asking bgrewriteaof bgsave commandlog debug failover host: \
-    lastsave lolwut migrate pfdebug pfselftest post replicaof restore-asking save shutdown \
-    slaveof";
+const OPERATOR_COMMANDS: &str = "acl asking commandlog debug failover host: lolwut migrate module \
+    pfdebug pfselftest post replicaof restore-asking shutdown slaveof";
+
+/// `tandem cutover` and the tools of operators use these too, so they are only notes.
+const AMBIGUOUS_COMMANDS: [&str; 3] = ["client|import-source", "client|pause", "client|unpause"];
 
 /// A smaller backlog lasts less than a minute at 20,000 small writes per second.
 const BACKLOG_BYTES_MIN: u64 = 64 << 20;
@@ -26,6 +28,8 @@ pub struct Assessment {
     pub problems: Vec<String>,
     /// What the operator should prepare.
     pub notes: Vec<String>,
+    /// Since the server has started.
+    pub evicted_keys: u64,
 }
 
 /// A server that hides its statistics gets a note.
@@ -72,17 +76,20 @@ impl Assessment {
             let used = format!("{shown} has had {}", counted(count, "call"));
             if matches!(command, "flushall" | "flushdb") {
                 self.note(format!("{used}: the sidecar needs --resp-flush for it"));
+            } else if name == "config|set" {
+                self.note(format!(
+                    "{used}: the sidecar refuses the parameters that it cannot honour, such as \
+                     maxmemory and requirepass"
+                ));
             } else if let Some(feature) = missing_feature(&name)
                 && !OPERATOR_COMMANDS.split(' ').any(|known| known == command)
             {
-                self.problems.push(format!("{used}, and Tandem does not have {feature}"));
+                let is_ambiguous = AMBIGUOUS_COMMANDS.contains(&name.as_str());
+                let lines = if is_ambiguous { &mut self.notes } else { &mut self.problems };
+                lines.push(format!("{used}, and Tandem does not have {feature}"));
             }
         }
-        if evicted > 0 {
-            let keys = counted(evicted, "key");
-            let limit = "Tandem evicts only the keys of a [[cache]]";
-            self.problems.push(format!("the source has evicted {keys}, and {limit}"));
-        }
+        self.evicted_keys = evicted;
         Ok(())
     }
 

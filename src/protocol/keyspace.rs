@@ -74,11 +74,15 @@ pub fn unqualify(key: &Key) -> Key {
     }
 }
 
-/// A stored key or a channel for an error message. A namespace's application knows only its name.
+/// A stored key or a channel for an error message. An application knows only its name.
 #[must_use]
 pub fn shown_name(key: &[u8]) -> &[u8] {
     let subject = NotificationKind::split(key).map_or(key, |(_, subject)| subject);
-    if Keyspace::of(subject) == Keyspace::Shared { key } else { Database::split(subject).1 }
+    if crate::database::is_functions_key(subject) {
+        b"functions"
+    } else {
+        Database::split(subject).1
+    }
 }
 
 impl Keyspace {

@@ -126,6 +126,8 @@ pub struct ServerLimits {
     pub leases_bytes_max: u32,
     /// Maximum number of index rows that the primary reads, and of keys that it deletes, at once.
     pub index_page_rows_max: u32,
+    /// Maximum number of keys of caches whose last read a worker remembers (rule 71).
+    pub recent_uses_max: usize,
     /// Maximum number of entries in a page of a collection (rule 53).
     pub collection_page_entries_max: usize,
     /// Maximum number of entries of collections that one batch reads by rank.
@@ -202,6 +204,7 @@ impl Default for ServerLimits {
             outcome_timeout: Span::from_millis(30_000),
             leases_bytes_max: 64 << 20,
             index_page_rows_max: 256,
+            recent_uses_max: 1 << 21,
             collection_page_entries_max: crate::collections::CollectionLimits::UNLIMITED
                 .page_entries_max,
             collection_read_entries_max: 65_536,

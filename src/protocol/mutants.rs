@@ -361,6 +361,16 @@ mutants! {
         "eviction takes every key of the TTL index, also outside the caches";
     EvictsLeasedKey "evicts-leased-key"
         "eviction takes locks, and keys that are attached to a lease";
+    EvictsKeyWithoutTtl "evicts-key-without-ttl"
+        "a cache with the policy volatile-lru evicts keys that have no TTL";
+    ReadsNotCounted "reads-not-counted"
+        "eviction orders keys by their last write, and ignores reads";
+    ExpiredFieldRead "expired-field-read"
+        "a request does not wait for the deletion of a hash's expired fields";
+    FieldsNotIndexed "fields-not-indexed"
+        "a hash gets no row in the TTL index for the deadlines of its fields";
+    FieldsExpireEarly "fields-expire-early"
+        "the expiry of a field also deletes the fields that are due within a second";
     ImportUnfenced "import-unfenced"
         "an importer applies a batch without comparing the checkpoint";
     ImportIgnoresExpiry "import-ignores-expiry"

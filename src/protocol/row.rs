@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::collections::CollectionSummary;
 pub use crate::collections::ValueKind;
+use crate::collections::hash::FieldTtlSummary;
 use crate::types::{Expiry, Key, KeySet, Record, Revision, Value};
 
 /// The version of the data that a cluster may write (rule 35).
@@ -95,10 +96,18 @@ impl Expiration {
 #[must_use]
 pub fn length_of(kind: ValueKind, value: &Value) -> u64 {
     if kind.is_collection() {
-        CollectionSummary::of(value).map_or(0, |it| it.length(kind))
+        let stale = FieldTtlSummary::of(kind, value).map_or(0, |ttls| ttls.stale);
+        CollectionSummary::of(value).map_or(0, |it| it.length(kind).saturating_sub(stale))
     } else {
         value.len() as u64
     }
+}
+
+/// When the next field of a hash expires (rule 85).
+#[must_use]
+#[inline]
+pub fn next_field_deadline(kind: ValueKind, value: &Value) -> Option<Expiry> {
+    FieldTtlSummary::of(kind, value)?.next_deadline.map(Expiry)
 }
 
 /// The bytes of a value that count towards a quota. They include a collection's pages.

@@ -1,7 +1,7 @@
 //! Builds a local collection from its elements, with the operations that a primary executes.
 
 use bytes::Bytes;
-use tandem_protocol::collections::hash::HashOperation;
+use tandem_protocol::collections::hash::{FieldTtlAction, HashOperation};
 use tandem_protocol::collections::list::{ListEnd, ListOperation};
 use tandem_protocol::collections::set::SetOperation;
 use tandem_protocol::collections::sorted_set::{ScoreCondition, ScoredMember, SortedSetOperation};
@@ -22,6 +22,8 @@ pub struct CollectionBuilder {
     /// The operation that adds the latest elements, and their size.
     batch: Option<Operation>,
     batch_bytes: usize,
+    /// The expiry times of the fields in `batch`.
+    deadlines: Vec<(Bytes, u64)>,
     /// The latest group of a stream, and the latest consumer of that group.
     group: Option<Bytes>,
     consumer: Option<Bytes>,
@@ -41,6 +43,7 @@ impl CollectionBuilder {
             collection,
             batch: (kind == ValueKind::Stream).then_some(create),
             batch_bytes: 0,
+            deadlines: Vec::new(),
             group: None,
             consumer: None,
         }
@@ -51,6 +54,10 @@ impl CollectionBuilder {
         let is_pending = matches!(element, Element::Pending { .. });
         let consumer = self.consumer.as_ref().filter(|_| is_pending);
         let bytes = element.bytes() + consumer.map_or(0, Bytes::len);
+        let deadline = match &element {
+            Element::ExpiringField(field, _, deadline_ms) => Some((field.clone(), *deadline_ms)),
+            _ => None,
+        };
         let mut operation = self.operation(element).ok_or(LocalCollectionError::Invalid)?;
         let has_space = self.batch_bytes < BATCH_BYTES;
         if !(has_space && self.batch.as_mut().is_some_and(|batch| merge(batch, &mut operation))) {
@@ -58,6 +65,7 @@ impl CollectionBuilder {
             self.batch = Some(operation);
         }
         self.batch_bytes += bytes;
+        self.deadlines.extend(deadline);
         Ok(())
     }
 
@@ -71,7 +79,11 @@ impl CollectionBuilder {
             Some(OperationReply::Stream(StreamReply::Failed(failure))) => {
                 Err(LocalCollectionError::Stream(failure))
             }
-            _ => Ok(()),
+            _ if self.deadlines.is_empty() => Ok(()),
+            _ => {
+                let restore = FieldTtlAction::Restore(std::mem::take(&mut self.deadlines));
+                self.collection.execute(&restore.into()).map(drop)
+            }
         }
     }
 
@@ -82,9 +94,10 @@ impl CollectionBuilder {
                 Operation::List(ListOperation::push(ListEnd::Right, vec![item]))
             }
             (ValueKind::Set, Element::Item(item)) => Operation::Set(SetOperation::Add(vec![item])),
-            (ValueKind::Hash, Element::Field(field, value)) => {
-                Operation::Hash(HashOperation::Set(vec![(field, value)]))
-            }
+            (
+                ValueKind::Hash,
+                Element::Field(field, value) | Element::ExpiringField(field, value, _),
+            ) => Operation::Hash(HashOperation::Set(vec![(field, value)])),
             (ValueKind::SortedSet, Element::Scored(member, score)) if !score.is_nan() => {
                 let (members, condition) =
                     (vec![ScoredMember { member, score }], ScoreCondition::default());
@@ -125,7 +138,10 @@ impl CollectionBuilder {
                 let entries = vec![PendingEntry { id, consumer, delivery_time, delivery_count }];
                 StreamOperation::RestorePending { group: self.group.clone()?, entries }
             }
-            Element::Item(_) | Element::Field(..) | Element::Scored(..) => return None,
+            Element::Item(_)
+            | Element::Field(..)
+            | Element::ExpiringField(..)
+            | Element::Scored(..) => return None,
         })
     }
 }

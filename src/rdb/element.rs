@@ -11,6 +11,8 @@ pub enum Element {
     /// An element of a list or a set.
     Item(Bytes),
     Field(Bytes, Bytes),
+    /// A field, its value and its expiry time.
+    ExpiringField(Bytes, Bytes, u64),
     /// The score is not NaN.
     Scored(Bytes, f64),
     Entry {
@@ -40,6 +42,13 @@ pub enum Element {
 }
 
 impl Element {
+    pub fn field(field: Bytes, value: Bytes, deadline_ms: Option<u64>) -> Element {
+        match deadline_ms {
+            Some(deadline_ms) => Element::ExpiringField(field, value, deadline_ms),
+            None => Element::Field(field, value),
+        }
+    }
+
     /// The lengths of the byte strings, plus an allowance for each string and for the element.
     pub fn bytes(&self) -> usize {
         const OVERHEAD_BYTES: usize = 16;
@@ -50,7 +59,9 @@ impl Element {
                 | Element::Scored(it, _)
                 | Element::Group { name: it, .. }
                 | Element::Consumer { name: it, .. } => it.len(),
-                Element::Field(field, value) => pair(field, value),
+                Element::Field(field, value) | Element::ExpiringField(field, value, _) => {
+                    pair(field, value)
+                }
                 Element::Entry { fields, .. } => fields.iter().map(|it| pair(&it.0, &it.1)).sum(),
                 Element::Position { .. } | Element::Pending { .. } => 0,
             }

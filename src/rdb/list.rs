@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use tandem_protocol::collections::hash::{HashOperation, HashReply};
+use tandem_protocol::collections::hash::{FieldDeadline, FieldTtlAction, HashOperation, HashReply};
 use tandem_protocol::collections::list::{ListOperation, ListReply};
 use tandem_protocol::collections::set::{SetOperation, SetReply};
 use tandem_protocol::collections::sorted_set::{MemberRange, SortedSetOperation, SortedSetReply};
@@ -107,7 +107,7 @@ impl ElementLister<'_> {
             };
             scan.cursor = match self.read(&read)? {
                 OperationReply::Hash(HashReply::Page { cursor, entries }) => {
-                    self.emit(entries.into_iter().map(|it| Element::Field(it.0, it.1)))?;
+                    self.emit_fields(entries)?;
                     cursor
                 }
                 OperationReply::Set(SetReply::Page { cursor, members }) => {
@@ -120,6 +120,25 @@ impl ElementLister<'_> {
                 return Ok(());
             }
         }
+    }
+
+    fn emit_fields(&mut self, entries: Vec<(Bytes, Bytes)>) -> ListingResult {
+        if self.collection.earliest_field_deadline().is_none() {
+            return self
+                .emit(entries.into_iter().map(|(field, value)| Element::Field(field, value)));
+        }
+        let read = FieldTtlAction::Read(entries.iter().map(|(field, _)| field.clone()).collect());
+        let OperationReply::Hash(HashReply::Deadlines { deadlines, .. }) =
+            self.read(&read.into())?
+        else {
+            return Err(INVALID);
+        };
+        self.emit(entries.into_iter().zip(deadlines).map(
+            |((field, value), deadline)| match deadline {
+                FieldDeadline::At(deadline_ms) => Element::ExpiringField(field, value, deadline_ms),
+                FieldDeadline::Never | FieldDeadline::NoField => Element::Field(field, value),
+            },
+        ))
     }
 
     fn stream(&mut self) -> ListingResult {

@@ -10,6 +10,7 @@ use tandem_protocol::collections::{
     CollectionId, CollectionLimits, CollectionSummary, Executed, ExecutionContext, Operation,
     OperationReply, Stop, ValueKind, execute,
 };
+use tandem_protocol::row::next_field_deadline;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::spool::PageSpool;
@@ -94,6 +95,11 @@ impl CollectionView<'_> {
     /// The size of all entries, according to the header.
     pub fn bytes(&self) -> usize {
         CollectionSummary::of(&self.header).map_or(0, |it| it.bytes as usize)
+    }
+
+    /// `None` unless this is a hash whose fields have TTLs.
+    pub fn earliest_field_deadline(&self) -> Option<u64> {
+        next_field_deadline(self.kind, &self.header).map(|deadline| deadline.0)
     }
 
     /// Whether the collection needs several writes.

@@ -14,6 +14,7 @@ use tandem_protocol::collections::ValueKind;
 
 use crate::CHECKSUM;
 use crate::builder::CollectionBuilder;
+use crate::element::Element;
 use crate::list::ListingError;
 use crate::local::LocalCollection;
 use crate::reader::{RdbValuePart, ValueError, read_value};
@@ -36,18 +37,23 @@ pub enum PayloadError {
     Checksum,
     Invalid,
     TooLarge,
-    /// A phrase such as "has fields with a TTL".
+    /// A phrase such as "has the module type ReJSON-RL".
     Unsupported(String),
 }
 
-/// Only a stream needs `version`. Other values get the lowest one, so that more servers load them.
+/// Each value gets the lowest version that it needs, so that more servers load it. Only a stream
+/// needs `version`, and a hash whose fields have TTLs, for which it is at least 12.
 pub fn encode(
     out: impl Write,
     value: RdbValue<'_>,
     version: RdbVersion,
 ) -> Result<(), ListingError> {
     let is_stream = matches!(value, RdbValue::Collection(it) if it.kind == ValueKind::Stream);
-    let version = if is_stream { version } else { RdbVersion::V9 };
+    let version = match is_stream {
+        true => version.min(RdbVersion::V10),
+        false if value.has_field_ttls() => version.max(RdbVersion::V12),
+        false => RdbVersion::V9,
+    };
     let mut out = Checksummed::new(out);
     out.write_all(&[value.type_number(version)?])?;
     value.write(&mut out, version)?;
@@ -58,6 +64,26 @@ pub fn encode(
 /// Decodes a payload of any version whose type is known. It uses no files.
 pub fn decode(payload: &[u8]) -> Result<DecodedValue, PayloadError> {
     decode_within(payload, EXPANDED_BYTES_MAX)
+}
+
+/// The fields with a TTL in a payload, and their expiry times. An invalid payload may have some.
+#[must_use]
+pub fn field_deadlines(payload: &[u8]) -> Vec<(Bytes, u64)> {
+    let mut deadlines = Vec::new();
+    // The numbers of the types of such hashes.
+    if let [22..=25, ..] = payload
+        && let Some((value, &[low, high, ..])) = payload.split_last_chunk::<10>()
+    {
+        let (version, bytes_max) =
+            (u16::from_le_bytes([low, high]), expanded_bytes_max(value.len()));
+        // `RESTORE` reports the error.
+        let _ = read_value(value, version, bytes_max, &mut |_, part| {
+            if let RdbValuePart::Element(Element::ExpiringField(field, _, deadline_ms)) = part {
+                deadlines.push((field, deadline_ms));
+            }
+        });
+    }
+    deadlines
 }
 
 /// The limit on the decompressed data and the elements of a payload of this length.

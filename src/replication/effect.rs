@@ -57,6 +57,9 @@ pub struct ReadToken(pub u64);
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct CallToken(pub u64);
 
+/// A call without a reply has failed after this time.
+pub const CALL_TIMEOUT: Span = Span::from_millis(1_000);
+
 /// Identifies one run of a script in an executor (rule 68).
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct ScriptRun {
@@ -166,6 +169,8 @@ pub enum WorkerInput {
     Caches(CacheRules),
     /// The namespaces whose keys must be deleted, at the start and after each change (rule 84).
     DeletedNamespaces(BTreeSet<NamespacePrefix>),
+    /// The namespaces in which even a draining transaction must not add data (rule 84).
+    ExhaustedNamespaces(BTreeSet<NamespacePrefix>),
     /// A measurement has found that caches must shrink (rule 71).
     Evict(Vec<EvictionRequest>),
     /// A point read has completed, with the committed record of `key` if there is one.

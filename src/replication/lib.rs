@@ -12,6 +12,7 @@ mod links;
 pub mod members;
 pub mod outcomes;
 pub mod partial_copy;
+mod recent_uses;
 pub mod recovered_replica;
 pub mod replica;
 pub mod space_claims;

@@ -229,3 +229,26 @@ fn a_new_contender_does_not_pass_the_queue() {
     script.call(acquire(lock, 3));
     script.finish()
 }
+
+/// A coordinator dies while the primaries of its key sets cannot reach each other.
+#[test]
+fn a_cut_between_two_primaries_keeps_no_key_locked() {
+    let mut script = Script::new();
+    let other = (1..KEY_SETS).find(|set| script.primary(*set) != script.primary(0));
+    let other = other.expect("the primaries are spread");
+    let [one, two] = [0, other].map(|set| tandem_sim::Node::Server(script.primary(set)));
+    script.world.inject(tandem_sim::faults::Fault::CutBoth(one, two));
+    script.world.run(CLEANUP.scaled(5, 1));
+    let is_cut = |set: &u16, node| tandem_sim::Node::Server(script.primary(*set)) == node;
+    let [participant, record] = [one, two].map(|node| {
+        (0..KEY_SETS).find(|set| is_cut(set, node)).expect("both servers are still primaries")
+    });
+    script.prepare(
+        attempt(1, record),
+        INTENT_TIMEOUT_MIN,
+        put(key(participant, "a"), Ttl::Endless),
+    );
+    let is_unlocked = |world: &World| world.truth.state(KeySet(participant)).intents.is_empty();
+    assert!(script.world.run_until(CLEANUP, is_unlocked));
+    script.world.assert_sound();
+}

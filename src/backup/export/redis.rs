@@ -1,6 +1,7 @@
 //! Writes a snapshot as an RDB file, or into a running Redis server or Redis Cluster.
 
 use std::io::{self, BufWriter, Seek, Write};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tandem_rdb::reader::describe_key;
@@ -29,6 +30,8 @@ struct TargetPrimary {
     connection: RedisConnection,
     slots: Option<HashSlots>,
     may_have_keys: bool,
+    /// The version in which it accepts the TTLs of fields, if it does.
+    field_ttl_version: Option<RdbVersion>,
     clock: ServerClock,
     database: u8,
     unsent: Vec<u8>,
@@ -46,6 +49,11 @@ pub struct RedisTarget<'a> {
 }
 
 impl Snapshot {
+    /// Whether `write_rdb` has failed because its version lacks the TTLs of fields.
+    pub fn needs_field_ttls(&self) -> bool {
+        self.has_field_ttls.load(Relaxed)
+    }
+
     /// Writes the keys with `prefix`, and returns their number.
     pub fn write_rdb(
         &self,
@@ -55,6 +63,14 @@ impl Snapshot {
     ) -> Result<u64, ExportError> {
         let mut writer = RdbWriter::new(BufWriter::new(out), version)?;
         let count = self.for_each(prefix, &mut |key| {
+            if version < RdbVersion::V12 && key.value.has_field_ttls() {
+                self.has_field_ttls.store(true, Relaxed);
+                return Err(ExportError::Source(BackupError::refused(format!(
+                    "{} has fields with a TTL; add --rdb-version 12 for Redis 7.4 and later, or 80 \
+                     for Valkey 9 and later",
+                    key.describe()
+                ))));
+            }
             self.warn_if_version_matters(&key, version);
             let written = writer.key(key.database, key.name, key.deadline_ms, key.value);
             written.map_err(|error| failure(&key, error))
@@ -81,10 +97,17 @@ impl RedisTarget<'_> {
         }
         // A first pass finds what would stop the export, while the target is still unchanged.
         let is_cluster = primaries.iter().any(|primary| primary.slots.is_some());
+        let has_field_ttls = primaries.iter().all(|primary| primary.field_ttl_version.is_some());
         let checked = snapshot.for_each(prefix, &mut |key| {
             snapshot.warn_if_version_matters(&key, self.version);
             if is_cluster && key.database != 0 {
                 let message = format!("a Redis Cluster cannot store {}", key.describe());
+                return Err(io::Error::other(message).into());
+            }
+            if !has_field_ttls && key.value.has_field_ttls() {
+                let key = key.describe();
+                let message =
+                    format!("{key} has fields with a TTL, which need Redis 7.4 or Valkey 9");
                 return Err(io::Error::other(message).into());
             }
             Ok(())
@@ -168,6 +191,7 @@ impl RedisTarget<'_> {
                 connection,
                 slots,
                 may_have_keys,
+                field_ttl_version: field_ttl_version(&report),
                 clock,
                 database,
                 unsent,
@@ -190,6 +214,7 @@ impl TargetPrimary {
             // After a failed `SELECT`, the key would be stored in another database.
             self.flush()?;
         }
+        let version = self.field_ttl_version.filter(|_| value.has_field_ttls()).unwrap_or(version);
         let mut payload = tempfile::spooled_tempfile(PIPELINE_BYTES_MAX);
         let encoded = payload::encode(BufWriter::new(&mut payload), value, version);
         encoded.map_err(|error| failure(key, error))?;
@@ -229,6 +254,18 @@ impl TargetPrimary {
             })?;
         }
         Ok(())
+    }
+}
+
+/// From the section `server` of `INFO`.
+fn field_ttl_version(report: &str) -> Option<RdbVersion> {
+    let version = |field: &str| {
+        let mut numbers = report.lines().find_map(|line| line.strip_prefix(field))?.split('.');
+        Some((numbers.next()?.parse::<u32>().ok()?, numbers.next()?.parse::<u32>().ok()?))
+    };
+    match version("valkey_version:") {
+        Some(valkey) => (valkey >= (9, 0)).then_some(RdbVersion::V80),
+        None => (version("redis_version:")? >= (7, 4)).then_some(RdbVersion::V12),
     }
 }
 

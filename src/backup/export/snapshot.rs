@@ -49,6 +49,7 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Snapshot {
     /// The shared libraries of functions, once a pass over the keys has found them.
     functions: OnceLock<Bytes>,
+    pub(super) has_field_ttls: AtomicBool,
     point: RecoveryPoint,
     /// The Unix time from which the saved TTLs count.
     ttl_origin_ms: u64,
@@ -120,7 +121,15 @@ impl Snapshot {
     fn new(point: RecoveryPoint, frontend: &'static dyn Frontend, signals: SignalCheck) -> Self {
         let functions = OnceLock::new();
         let ttl_origin_ms = now_ms();
-        Snapshot { functions, point, ttl_origin_ms, frontend, signals, _temporary_backup: None }
+        Snapshot {
+            functions,
+            has_field_ttls: false.into(),
+            point,
+            ttl_origin_ms,
+            frontend,
+            signals,
+            _temporary_backup: None,
+        }
     }
 
     /// The keys that the snapshot lacks, because they were damaged.
@@ -142,6 +151,7 @@ impl Snapshot {
                     "Redis 8 and Valkey 9 cannot read; for them, use --rdb-version 10"
                 }
                 RdbVersion::V10 => "Redis 7.0 cannot read; for it, use --rdb-version 9",
+                RdbVersion::V12 | RdbVersion::V80 => return,
             };
             self.frontend.warn(&format!("{} has a stream entry that {advice}", key.describe()));
         }

@@ -69,6 +69,9 @@ fn encode(element: &Element) -> Value {
     match element {
         Element::Item(item) => encode_bytes(item),
         Element::Field(field, value) => pair(field, value),
+        Element::ExpiringField(field, value, deadline_ms) => {
+            json!([encode_bytes(field), encode_bytes(value), deadline_ms])
+        }
         // JSON has no infinite numbers, and many parsers round the others.
         Element::Scored(member, score) => json!([encode_bytes(member), format!("{score:?}")]),
         Element::Entry { id: entry, fields } => {
@@ -106,6 +109,13 @@ pub fn decode(kind: ValueKind, value: &Value) -> Option<Element> {
     Some(match kind {
         ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart => return None,
         ValueKind::List | ValueKind::Set => Element::Item(decode_bytes(value)?),
+        ValueKind::Hash if let [field, value, deadline_ms] = &value.as_array()?[..] => {
+            Element::ExpiringField(
+                decode_bytes(field)?,
+                decode_bytes(value)?,
+                deadline_ms.as_u64()?,
+            )
+        }
         ValueKind::Hash => decode_pair(value).map(|(field, value)| Element::Field(field, value))?,
         ValueKind::SortedSet => {
             let [member, score] = &value.as_array()?[..] else { return None };

@@ -71,7 +71,14 @@ fn write(context: &BackupContext) -> Result<File, CommandError> {
     snapshot.forbid_omissions(
         "an RDB file cannot report that; `tandem export --rdb` exports the other keys",
     )?;
-    snapshot.write_rdb(b"", RdbVersion::default(), &file)?;
+    // Valkey cannot load the version that the TTLs of fields need.
+    let mut written = snapshot.write_rdb(b"", RdbVersion::default(), &file);
+    if snapshot.needs_field_ttls() {
+        file.set_len(0)?;
+        (&file).rewind()?;
+        written = snapshot.write_rdb(b"", RdbVersion::V12, &file);
+    }
+    written?;
     file.rewind()?;
     Ok(file)
 }

@@ -31,6 +31,14 @@ pub enum ExceededLimit {
 }
 
 impl EngineError {
+    /// Whether a server, a namespace or a quota lacks the space. The refusal of a retry does not
+    /// count, because an earlier attempt may have been applied.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        matches!(self.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+            && self.had_no_effect()
+    }
+
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         match self {

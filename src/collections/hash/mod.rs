@@ -6,21 +6,32 @@
 //! ```
 //!
 //! A full read sorts the fields by sequence number, which is the order of insertion. A hash that
-//! outgrows `SMALL_LEN_MAX` drops its metadata, and from then on has no order.
+//! outgrows `SMALL_LEN_MAX` drops its metadata, and from then on has no order. `deadlines` has
+//! the trees of fields with a TTL.
 
+mod deadlines;
 #[cfg(test)]
 mod tests;
+mod ttl;
+#[cfg(test)]
+mod ttl_tests;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::deadlines::FieldTtlSummary;
+pub(crate) use self::deadlines::is_deadline_tree;
+pub use self::ttl::{
+    FieldDeadline, FieldPutCondition, FieldTtlAction, FieldTtlChange, FieldTtlCondition,
+    FieldTtlOperation, FieldTtlOutcome,
+};
 use crate::collection::{Collection, Stop};
 use crate::hashed::{self, ElementScan, SMALL_LEN_MAX};
 use crate::number::{canonical_integer, float, sum};
 use crate::operation::{Operation, OperationAccess, encode};
-use crate::random::{RandomPick, check_repeats};
+use crate::random::{RandomPick, check_repeats, read_ranks};
 use crate::tree::node::TreeEntry;
 
 /// Each variant names its replies.
@@ -40,20 +51,33 @@ pub enum HashOperation {
     Random(RandomPick),
     /// `Page`.
     Scan(ElementScan),
-    /// Stores pairs of a field and a value. `Count` of the new fields.
+    /// Stores pairs of a field and a value, without a TTL. `Count` of the new fields.
     Set(Vec<(Bytes, Bytes)>),
     /// Stores a value unless the field exists. `Count` of the new fields.
-    SetNew { field: Bytes, value: Bytes },
+    SetNew {
+        field: Bytes,
+        value: Bytes,
+    },
     /// `Count` of the removed fields.
     Remove(Vec<Bytes>),
     /// Removes fields. `Values` that they had.
     Take(Vec<Bytes>),
     /// `Integer`, `NotANumber` or `Overflow`.
-    Increment { field: Bytes, by: i64 },
+    Increment {
+        field: Bytes,
+        by: i64,
+    },
     /// `by` is a decimal number. `Float`, `NotANumber` or `Overflow`.
-    IncrementFloat { field: Bytes, by: Bytes },
+    IncrementFloat {
+        field: Bytes,
+        by: Bytes,
+    },
     /// Like `Scan`, but omits the elements that do not match a glob pattern.
-    ScanMatching { scan: ElementScan, pattern: Bytes },
+    ScanMatching {
+        scan: ElementScan,
+        pattern: Bytes,
+    },
+    Ttl(FieldTtlOperation),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,6 +102,19 @@ pub enum HashReply {
     NotANumber,
     /// The sum is out of range, or is not finite.
     Overflow,
+    /// One item for each requested field, and the time of the operation.
+    Deadlines {
+        now: u64,
+        deadlines: Vec<FieldDeadline>,
+    },
+    /// One item for each requested field.
+    TtlOutcomes(Vec<FieldTtlOutcome>),
+}
+
+impl From<FieldTtlAction> for Operation {
+    fn from(action: FieldTtlAction) -> Operation {
+        Operation::Hash(HashOperation::Ttl(FieldTtlOperation { now: None, action }))
+    }
 }
 
 impl HashOperation {
@@ -96,6 +133,7 @@ impl HashOperation {
             | HashOperation::SetNew { .. }
             | HashOperation::Increment { .. }
             | HashOperation::IncrementFloat { .. } => OperationAccess::Store,
+            HashOperation::Ttl(operation) => operation.action.access(),
         }
     }
 }
@@ -105,7 +143,7 @@ pub(crate) fn run(
     collection: &mut Collection<'_>,
 ) -> Result<HashReply, Stop> {
     Ok(match operation {
-        HashOperation::Len => HashReply::Count(collection.tree(0).len()),
+        HashOperation::Len => HashReply::Count(deadlines::live_count(collection)),
         HashOperation::Get(fields) => {
             let keys = hashed::keys(collection.elements(fields));
             HashReply::Values(get_all(collection, &keys)?)
@@ -117,10 +155,15 @@ pub(crate) fn run(
         HashOperation::Fields => {
             HashReply::Fields(read_all(collection)?.into_iter().map(|it| it.0).collect())
         }
-        HashOperation::Random(pick) if pick.is_whole(collection.tree(0).len()) => {
+        HashOperation::Random(pick) if pick.is_whole(deadlines::live_count(collection)) => {
             HashReply::Entries(read_all(collection)?)
         }
-        HashOperation::Random(pick) => HashReply::Entries(pairs(&pick.read(collection)?)?),
+        HashOperation::Random(pick) => {
+            let len = deadlines::live_count(collection);
+            let ranks = pick.ranks(collection, len)?;
+            let ranks = deadlines::stored_ranks(collection, ranks)?;
+            HashReply::Entries(pairs(&read_ranks(collection, &ranks)?)?)
+        }
         HashOperation::ScanMatching { scan, pattern } => {
             let mut reply = run(&HashOperation::Scan(*scan), collection)?;
             if let HashReply::Page { entries, .. } = &mut reply {
@@ -133,11 +176,17 @@ pub(crate) fn run(
         }
         HashOperation::Scan(scan) => {
             let (cursor, entries) = scan.read(collection, 0)?;
-            HashReply::Page { cursor, entries: pairs(&entries)? }
+            HashReply::Page {
+                cursor,
+                entries: pairs(&deadlines::without_stale(collection, entries)?)?,
+            }
         }
         HashOperation::Set(pairs) => {
             let pairs = collection.elements(pairs);
-            HashReply::Count(set_all(collection, pairs)?)
+            let keys = hashed::keys(pairs.iter().map(|(field, _)| field));
+            let added = set_all(collection, &keys, pairs)?;
+            deadlines::remove(collection, &keys)?;
+            HashReply::Count(added)
         }
         HashOperation::SetNew { field, value } => {
             let is_new = get(collection, field)?.is_none();
@@ -145,11 +194,12 @@ pub(crate) fn run(
         }
         HashOperation::Remove(fields) => {
             let keys = hashed::keys(collection.elements(fields));
-            HashReply::Count(hashed::remove_all(&mut collection.tree(0), &keys)?)
+            HashReply::Count(remove_all(collection, keys)?)
         }
         HashOperation::Take(fields) => HashReply::Values(take(collection, fields)?),
         HashOperation::Increment { field, by } => increment(collection, field, *by)?,
         HashOperation::IncrementFloat { field, by } => increment_float(collection, field, by)?,
+        HashOperation::Ttl(operation) => ttl::run(operation, collection)?,
     })
 }
 
@@ -168,11 +218,23 @@ fn pairs(entries: &[TreeEntry]) -> Result<Vec<(Bytes, Bytes)>, Stop> {
 }
 
 fn get(collection: &mut Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, Stop> {
-    value_of(collection.tree(0).get(&hashed::key(field))?)
+    value_of(stored_values(collection, &[hashed::key(field)])?.pop().flatten())
+}
+
+/// The values of the entries of the fields that exist.
+fn stored_values(
+    collection: &mut Collection<'_>,
+    keys: &[Bytes],
+) -> Result<Vec<Option<Bytes>>, Stop> {
+    let mut stored = hashed::get_all(&mut collection.tree(0), keys)?;
+    for (value, is_stale) in stored.iter_mut().zip(deadlines::find_stale(collection, keys)?) {
+        value.take_if(|_| is_stale);
+    }
+    Ok(stored)
 }
 
 fn get_all(collection: &mut Collection<'_>, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Stop> {
-    let stored = hashed::get_all(&mut collection.tree(0), keys)?;
+    let stored = stored_values(collection, keys)?;
     let bytes = stored.iter().flatten().map(|it| it.len() as u64).sum();
     check_repeats(collection, bytes)?;
     collection.charge(0, bytes)?;
@@ -180,19 +242,24 @@ fn get_all(collection: &mut Collection<'_>, keys: &[Bytes]) -> Result<Vec<Option
 }
 
 fn read_all(collection: &mut Collection<'_>) -> Result<Vec<(Bytes, Bytes)>, Stop> {
-    let mut entries = hashed::read_all(collection)?;
+    let entries = hashed::read_all(collection)?;
+    let mut entries = deadlines::without_stale(collection, entries)?;
     if !collection.metadata().is_empty() {
         entries.sort_by_cached_key(|it| decode(&it.value).ok().map(|(sequence, _)| sequence));
     }
     pairs(&entries)
 }
 
-/// Returns the number of new fields.
-fn set_all(collection: &mut Collection<'_>, pairs: &[(Bytes, Bytes)]) -> Result<u64, Stop> {
-    let keys = hashed::keys(pairs.iter().map(|it| &it.0));
+/// Keeps the TTLs of the fields, which have these `keys`. Returns the number of new fields.
+fn set_all(
+    collection: &mut Collection<'_>,
+    keys: &[Bytes],
+    pairs: &[(Bytes, Bytes)],
+) -> Result<u64, Stop> {
+    deadlines::purge(collection, keys)?;
     let old_len = collection.tree(0).len();
     let mut order = InsertionOrder { len: old_len, metadata: collection.metadata().clone() };
-    collection.tree(0).upsert_all(&keys, |index, old| {
+    collection.tree(0).upsert_all(keys, |index, old| {
         let sequence = old.map_or_else(|| order.next_sequence(), |old| Ok(decode(old)?.0))?;
         let value = &pairs[index].1;
         let stored = postcard::to_extend(&sequence, Vec::with_capacity(2 + value.len()));
@@ -205,7 +272,15 @@ fn set_all(collection: &mut Collection<'_>, pairs: &[(Bytes, Bytes)]) -> Result<
 }
 
 fn set(collection: &mut Collection<'_>, field: &Bytes, value: Bytes) -> Result<u64, Stop> {
-    set_all(collection, &[(field.clone(), value)])
+    set_all(collection, &[hashed::key(field)], &[(field.clone(), value)])
+}
+
+/// Returns the number of fields that existed.
+fn remove_all(collection: &mut Collection<'_>, mut keys: Vec<Bytes>) -> Result<u64, Stop> {
+    let mut is_stale = deadlines::find_stale(collection, &keys)?.into_iter();
+    keys.retain(|_| is_stale.next() != Some(true));
+    let removed = hashed::remove_all(&mut collection.tree(0), &keys)?;
+    deadlines::remove(collection, &keys).map(|()| removed)
 }
 
 /// The length and the metadata of a hash while fields are added.
@@ -234,7 +309,7 @@ fn take(collection: &mut Collection<'_>, fields: &[Bytes]) -> Result<Vec<Option<
     let (keys, mut seen) = (hashed::keys(fields), BTreeSet::new());
     let values = get_all(collection, &keys)?.into_iter().zip(fields);
     let values = values.map(|(value, field)| value.filter(|_| seen.insert(field))).collect();
-    hashed::remove_all(&mut collection.tree(0), &keys)?;
+    remove_all(collection, keys)?;
     collection.replay_as(Operation::Hash(HashOperation::Remove(fields.to_vec())));
     Ok(values)
 }

@@ -3,8 +3,8 @@
 //! The members of a range are scattered over the index, so removing a large range would rewrite
 //! more pages than a log entry holds. Their index entries are left behind instead. Such an entry is
 //! *stale*: the order tree lacks its score and member. While the index is longer than the order
-//! tree, lookups check for this, and later writes sweep the index. The metadata is the rank at
-//! which the next sweep starts.
+//! tree, lookups check for this, and later writes and the primary sweep the index. The metadata is
+//! the rank at which the next sweep starts.
 //!
 //! Invariant: every member has an index entry with its score.
 
@@ -14,8 +14,9 @@ use super::entries::{INDEX_TREE, ORDER_TREE, indexed_score, order_key};
 use super::{ScoredMember, SortedSetReply};
 use crate::collection::{Collection, Stop};
 use crate::hashed::{self, ElementScan};
+use crate::header::{CollectionHeader, ValueKind};
 use crate::operation::encode;
-use crate::tree::node::TreeEntry;
+use crate::tree::node::{TreeEntry, TreeNode};
 
 /// Writes sweep while more than one in this many index entries is stale.
 const STALE_SHARE_MAX: u64 = 4;
@@ -23,6 +24,26 @@ const STALE_SHARE_MAX: u64 = 4;
 /// The most entries that one write sweeps, and their size.
 const SWEEP_ENTRIES_MAX: u64 = 64;
 const SWEEP_BYTES_MAX: u64 = 64 << 10;
+
+/// No request waits for the result of such a sweep.
+pub(super) const BACKGROUND_SWEEP_ENTRIES_MAX: u64 = 256;
+
+/// Whether `SortedSetOperation::Sweep` has work in the value with this header.
+#[must_use]
+pub fn needs_sweep(kind: ValueKind, header: &Bytes) -> bool {
+    // The write that left the stale entries has swept once, and so has set the metadata.
+    if kind != ValueKind::SortedSet || !CollectionHeader::has_metadata(header) {
+        return false;
+    }
+    CollectionHeader::decode(header).is_ok_and(|header| {
+        let len = |tree: usize| header.roots.get(tree).map_or(0, TreeNode::len);
+        has_many_stale(len(INDEX_TREE), len(ORDER_TREE))
+    })
+}
+
+fn has_many_stale(indexed: u64, members: u64) -> bool {
+    members > 0 && indexed.saturating_sub(members) > indexed / STALE_SHARE_MAX
+}
 
 pub(super) fn score(collection: &mut Collection<'_>, member: &Bytes) -> Result<Option<f64>, Stop> {
     Ok(scores(collection, std::slice::from_ref(member))?.pop().flatten())
@@ -58,14 +79,18 @@ pub(super) fn scan(
 
 /// Removes some stale entries if there are many. A write calls this after it has changed the set.
 pub(super) fn sweep(collection: &mut Collection<'_>) -> Result<(), Stop> {
+    sweep_entries(collection, SWEEP_ENTRIES_MAX)
+}
+
+pub(super) fn sweep_entries(collection: &mut Collection<'_>, entries_max: u64) -> Result<(), Stop> {
     let len = collection.tree(INDEX_TREE).len();
-    if stale_count(collection) <= len / STALE_SHARE_MAX || collection.tree(ORDER_TREE).len() == 0 {
+    if !has_many_stale(len, collection.tree(ORDER_TREE).len()) {
         return Ok(());
     }
     let start = postcard::from_bytes::<u64>(collection.metadata()).unwrap_or(0);
     let start = if start < len { start } else { 0 };
     let mut index = collection.tree(INDEX_TREE);
-    let ranks = index.shorten(start..start.saturating_add(SWEEP_ENTRIES_MAX), SWEEP_BYTES_MAX)?;
+    let ranks = index.shorten(start..start.saturating_add(entries_max), SWEEP_BYTES_MAX)?;
     let entries = index.range(ranks.clone())?;
     let members = live_members(collection, &entries)?;
     let stale = entries.into_iter().zip(members).filter(|it| it.1.is_none());

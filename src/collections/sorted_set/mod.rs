@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::entries::{ORDER_TREE, order_key, scored_members};
+pub use self::index::needs_sweep;
 pub use self::ranges::{LexBound, MemberRange, ScoreBound};
 pub use self::write::ScoreCondition;
 use crate::collection::{Collection, Stop};
@@ -60,6 +61,8 @@ pub enum SortedSetOperation {
     Pop { count: u64, is_reversed: bool },
     /// Like `Scan`, but omits the elements that do not match a glob pattern.
     ScanMatching { scan: ElementScan, pattern: Bytes },
+    /// Frees some of the space that the removal of a large range has left. `Count` of 0.
+    Sweep,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -105,7 +108,8 @@ impl SortedSetOperation {
             | SortedSetOperation::ScanMatching { .. } => OperationAccess::Read,
             SortedSetOperation::Remove(_)
             | SortedSetOperation::RemoveRange(_)
-            | SortedSetOperation::Pop { .. } => OperationAccess::Consume,
+            | SortedSetOperation::Pop { .. }
+            | SortedSetOperation::Sweep => OperationAccess::Consume,
             SortedSetOperation::Add { .. } | SortedSetOperation::Increment { .. } => {
                 OperationAccess::Store
             }
@@ -184,6 +188,10 @@ pub(crate) fn run(
         SortedSetOperation::Pop { count, is_reversed } => {
             let ranks = ranges::window(0..len, *is_reversed, 0, *count);
             SortedSetReply::Members(pop(collection, ranks, *is_reversed)?)
+        }
+        SortedSetOperation::Sweep => {
+            index::sweep_entries(collection, index::BACKGROUND_SWEEP_ENTRIES_MAX)?;
+            SortedSetReply::Count(0)
         }
     })
 }

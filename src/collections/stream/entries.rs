@@ -78,7 +78,7 @@ fn append(
         metadata.names.learn(fields, &previous.value)?;
     }
     let previous_block = previous.map(|it| block_of(&it.value)).transpose()?;
-    let block = metadata.last_block.assign(previous_block, fields.iter().map(|it| it.1.len()));
+    let block = metadata.last_block.assign(previous_block, id, fields);
     let value = metadata.names.encode(block, fields);
     metadata.last_id = id;
     metadata.entries_added = metadata.entries_added.saturating_add(1);

@@ -58,7 +58,12 @@ impl From<StreamFailure> for StreamAbort {
 impl<'c, 'a> OpenStream<'c, 'a> {
     pub fn new(collection: &'c mut Collection<'a>) -> Result<OpenStream<'c, 'a>, Stop> {
         let metadata = match collection.kind() {
-            Some(_) => decode(collection.metadata())?,
+            Some(_) => {
+                let (mut metadata, rest): (StreamMetadata, _) =
+                    postcard::take_from_bytes(collection.metadata()).map_err(|_| Stop::Corrupt)?;
+                metadata.last_block.first = postcard::from_bytes(rest).unwrap_or_default();
+                metadata
+            }
             None => StreamMetadata::default(),
         };
         Ok(OpenStream { collection, metadata })
@@ -71,7 +76,7 @@ impl<'c, 'a> OpenStream<'c, 'a> {
 
     /// Also creates the stream.
     pub fn save_metadata(&mut self) {
-        self.collection.set_metadata(encode(&self.metadata));
+        self.collection.set_metadata(encode(&(&self.metadata, self.metadata.last_block.first)));
     }
 
     pub fn entries(&mut self) -> Tree<'_, 'a> {

@@ -217,6 +217,12 @@ pub trait BaseStore: Send + Sync {
     /// The store's size on disk. This does not wait for the disk.
     fn bytes(&self) -> u64;
 
+    /// The space that a running compaction takes in addition, until it deletes its inputs. This
+    /// may wait for the disk.
+    fn compaction_bytes(&self) -> u64 {
+        0
+    }
+
     /// Compacts the sorted runs that checkpoints have added, if a compaction is due. This is slow.
     /// A checkpoint waits for it only if level 0 would exceed its run limit.
     fn merge(&self) -> Result<(), BaseStoreError>;

@@ -154,6 +154,9 @@ pub struct GroupCommitBatch {
     pub incarnation: Option<Incarnation>,
 }
 
+/// More than the system rows of a key set without keys.
+const EMPTY_KEY_SET_BYTES: u64 = 256;
+
 /// The durable engine of one worker.
 pub struct DurableEngine {
     layers: LayeredStore,
@@ -409,7 +412,10 @@ impl DurableEngine {
             }
             StoreEffect::DropTombstones { set } => layers.drop_tombstones(set),
             StoreEffect::Clear { set, at, .. } => {
-                self.pending_deletes.cleared = true;
+                // A compaction for an empty key set would only take space.
+                let is_empty =
+                    layers.size(set).is_some_and(|size| size.bytes < EMPTY_KEY_SET_BYTES);
+                self.pending_deletes.cleared |= !is_empty;
                 layers.clear(set, at);
             }
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),

@@ -7,15 +7,19 @@
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
+use tandem_protocol::collections::hash::FieldTtlSummary;
 use tandem_protocol::damage::{DamagedRange, KeyRange};
 use tandem_protocol::message::{DedupSnapshot, RecordedOutcome};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
-    Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, ReplicationLogEntry, Revision,
+    EntryChange, Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, ReplicationLogEntry,
+    Revision, Value,
 };
 use tandem_protocol::wire::{VectoredBuffer, find};
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::PersistentState;
+
+use crate::features::StorageFeature;
 
 /// One effect on a durable engine.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -113,7 +117,23 @@ impl LogRecord {
     #[inline]
     pub(super) fn note_feature(&self) {
         if let LogRecord::Damaged { .. } | LogRecord::Repair { .. } = self {
-            crate::features::StorageFeature::DamagedRanges.note();
+            StorageFeature::DamagedRanges.note();
+        }
+        let has_ttls = |kind, value: &Value| FieldTtlSummary::of(kind, value).is_some();
+        let has_field_ttls = match self {
+            LogRecord::Append { entries, .. } => entries.iter().any(|entry| {
+                let EntryChange::Rows(change) = &entry.change else { return false };
+                change.rows.iter().any(|row| row.value.iter().any(|it| has_ttls(row.kind, it)))
+            }),
+            LogRecord::RowChunk { rows, .. }
+            | LogRecord::RowChanges { rows, .. }
+            | LogRecord::Repair { rows, .. } => {
+                rows.iter().any(|row| has_ttls(row.kind, &row.value))
+            }
+            _ => false,
+        };
+        if has_field_ttls {
+            StorageFeature::FieldTtls.note();
         }
     }
 

@@ -13,6 +13,7 @@ use tandem_protocol::types::Key;
 use tandem_rdb::element::Element;
 use tandem_rdb::list::list_elements;
 use tandem_rdb::payload::{self, DecodedValue, PayloadError};
+use tandem_rdb::writer::FIELD_DEADLINE_MAX;
 use tandem_redis::hyperloglog_registers;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_128};
 
@@ -26,7 +27,7 @@ const EARLY_EXPIRY_MS: i64 = 200;
 pub enum KeyContent {
     Absent,
     Present(KeySummary),
-    /// A phrase such as "has fields with a TTL".
+    /// A phrase such as "has the module type ReJSON-RL".
     Unreadable(String),
 }
 
@@ -147,11 +148,20 @@ impl KeyContent {
             KeySummary { kind: view.kind, length: 0, elements: 0, groups: 0, deadline_ms };
         let (mut group, mut consumer) = Default::default();
         let mut ids = Vec::new();
+        let expired_through = (crate::wall_ms() + EARLY_EXPIRY_MS).unsigned_abs();
         let listed = list_elements(&view, &mut |element| {
             let rank = if key.kind == ValueKind::List { key.length } else { 0 };
             let (digest, counts, hash) = match element {
                 Element::Item(item) => (&mut key.elements, 1, digest_of((rank, item))),
                 Element::Field(field, value) => (&mut key.elements, 1, digest_of((field, value))),
+                // A source keeps an expired field until it gets to it.
+                Element::ExpiringField(.., deadline) if deadline <= expired_through => {
+                    return Ok(());
+                }
+                Element::ExpiringField(field, value, deadline) => {
+                    let deadline = deadline.min(FIELD_DEADLINE_MAX);
+                    (&mut key.elements, 1, digest_of((field, value, deadline)))
+                }
                 // Adding zero turns -0 into 0.
                 Element::Scored(member, score) => {
                     (&mut key.elements, 1, digest_of((member, (score + 0.0).to_bits())))
@@ -178,10 +188,11 @@ impl KeyContent {
             key.length += counts;
             Ok(())
         });
-        listed.map_or_else(
-            |_| KeyContent::Unreadable("is corrupt".to_owned()),
-            |()| KeyContent::Present(key),
-        )
+        match listed {
+            Err(_) => KeyContent::Unreadable("is corrupt".to_owned()),
+            Ok(()) if key.kind == ValueKind::Hash && key.length == 0 => KeyContent::Absent,
+            Ok(()) => KeyContent::Present(key),
+        }
     }
 }
 

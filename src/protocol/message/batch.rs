@@ -454,7 +454,10 @@ impl KeyMetadata {
         let summary =
             kind.is_collection().then(|| crate::collections::CollectionSummary::of(value));
         let (length, bytes) = match summary.flatten() {
-            Some(summary) if kind != ValueKind::PagedString => (summary.len, summary.bytes),
+            Some(summary) if kind != ValueKind::PagedString => {
+                let ttls = crate::collections::hash::FieldTtlSummary::of(kind, value);
+                (summary.len.saturating_sub(ttls.map_or(0, |it| it.stale)), summary.bytes)
+            }
             Some(summary) => (summary.length(kind), summary.length(kind)),
             None => (length as u64, length as u64),
         };

@@ -537,4 +537,7 @@ pub enum ToServer {
     /// The reply to `ToMeta::NamespaceSizes`: the bytes that this worker must evict from each
     /// sharded namespace (rule 84).
     NamespaceExcess(Vec<(NamespacePrefix, u64)>),
+    /// The features that all servers have, as far as they have connected. Sent on every link and
+    /// after each change (rule 85). Requires `FEATURE_FIELD_TTLS`.
+    CommonFeatures(u64),
 }

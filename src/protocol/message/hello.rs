@@ -89,6 +89,10 @@ pub const FEATURE_CHANNEL_DATABASES: u64 = 1 << 54;
 /// A server or a metaserver that serves namespaces; a client whose backups include them (rule 84).
 pub const FEATURE_NAMESPACES: u64 = 1 << 55;
 
+/// A server that maintains the TTLs of hash fields, or a metaserver that reports whether all
+/// servers do (rule 85).
+pub const FEATURE_FIELD_TTLS: u64 = 1 << 56;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_REPAIR
@@ -102,7 +106,8 @@ pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_DISCOVERY
     | FEATURE_BOUNDED_WAITS
     | FEATURE_CHANNEL_DATABASES
-    | FEATURE_NAMESPACES;
+    | FEATURE_NAMESPACES
+    | FEATURE_FIELD_TTLS;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

@@ -25,6 +25,18 @@ pub enum SettingsRequest {
     Namespace(NamespaceChange),
 }
 
+impl SettingsRequest {
+    /// Whether version 0.2.0 could decode neither the request nor the settings after it.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_after_0_2_0(&self) -> bool {
+        match self {
+            SettingsRequest::Apply { settings, .. } => settings.caches.have_policies(),
+            request => matches!(request, SettingsRequest::Namespace(_)),
+        }
+    }
+}
+
 /// The current settings.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SettingsReport {

@@ -16,12 +16,45 @@ use crate::types::{Key, KeySet};
 pub struct CacheRules(pub BTreeMap<Key, CacheRule>);
 
 /// The options of one cache.
-#[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct CacheRule {
     /// The limit on the bytes of keys and values in the whole cluster, not counting replication.
     pub bytes_max: Option<u64>,
     /// Prefixes of stored keys that do not belong to the cache. None starts with another.
     pub except: Vec<Key>,
+    pub policy: EvictionPolicy,
+}
+
+/// Which keys a cache evicts, and in which order. Append-only, because it is stored.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum EvictionPolicy {
+    /// Approximately the least recently used key first.
+    #[default]
+    AllKeysLru,
+    /// The same, but never a key without a TTL.
+    VolatileLru,
+    /// The nearest deadline first, and keys without a TTL last.
+    Expiry,
+}
+
+impl EvictionPolicy {
+    pub const ALL: [EvictionPolicy; 3] =
+        [EvictionPolicy::AllKeysLru, EvictionPolicy::VolatileLru, EvictionPolicy::Expiry];
+
+    /// The name in options and files.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            EvictionPolicy::AllKeysLru => "allkeys-lru",
+            EvictionPolicy::VolatileLru => "volatile-lru",
+            EvictionPolicy::Expiry => "expiry",
+        }
+    }
+
+    #[must_use]
+    pub fn named(name: &str) -> Option<EvictionPolicy> {
+        EvictionPolicy::ALL.into_iter().find(|policy| policy.name().eq_ignore_ascii_case(name))
+    }
 }
 
 /// A request to free space in one key set.
@@ -62,6 +95,12 @@ impl CacheRules {
         (!is_internal && !is_exception).then_some(prefix)
     }
 
+    /// Whether version 0.2.0 cannot decode these rules.
+    #[must_use]
+    pub fn have_policies(&self) -> bool {
+        self.0.values().any(|rule| rule.policy != EvictionPolicy::default())
+    }
+
     /// The caches that can have keys in `set`.
     pub fn in_key_set(
         &self,
@@ -95,7 +134,7 @@ mod tests {
     #[test]
     fn a_cache_has_no_key_of_another_database_and_no_internal_key() {
         let last = Database::ALL[15];
-        let rule = CacheRule { bytes_max: None, except: vec!["lock:".into()] };
+        let rule = CacheRule { except: vec!["lock:".into()], ..CacheRule::default() };
         let rules = CacheRules(
             [(Key::new(), rule), (Key::copy_from_slice(last.prefix()), CacheRule::default())]
                 .into(),

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{CacheRule, ClusterSettings, ElasticSettings, Namespaces, VersionedSettings};
+use super::{
+    CacheRule, ClusterSettings, ElasticSettings, EvictionPolicy, Namespaces, VersionedSettings,
+};
 use crate::message::{Access, OnPending, Revocations};
 use crate::row::FormatVersion;
 use crate::types::{ClusterId, Key, ServerId};
@@ -27,7 +29,16 @@ enum PrefixRule {
     AckEvery,
     AckPrimary(OnPending),
     /// Needs format 3.
-    Cache(CacheRule),
+    Cache {
+        bytes_max: Option<u64>,
+        except: Vec<Key>,
+    },
+    /// Only for a policy other than the default, because version 0.2.0 cannot decode it.
+    CacheWithPolicy {
+        bytes_max: Option<u64>,
+        except: Vec<Key>,
+        policy: EvictionPolicy,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -81,7 +92,11 @@ impl From<ClusterSettings> for EncodedSettings {
         let ClusterSettings { servers, identities, access, keys, caches, elastic } = settings;
         let ack = |rule: Option<_>| rule.map_or(PrefixRule::AckEvery, PrefixRule::AckPrimary);
         let keys = keys.into_iter().map(|(prefix, rule)| (prefix, ack(rule)));
-        let caches = caches.0.into_iter().map(|(prefix, rule)| (prefix, PrefixRule::Cache(rule)));
+        let cache = |CacheRule { bytes_max, except, policy }| match policy {
+            EvictionPolicy::AllKeysLru => PrefixRule::Cache { bytes_max, except },
+            policy => PrefixRule::CacheWithPolicy { bytes_max, except, policy },
+        };
+        let caches = caches.0.into_iter().map(|(prefix, rule)| (prefix, cache(rule)));
         let prefixes = keys.chain(caches).collect();
         EncodedSettings { servers, identities, access, prefixes, elastic }
     }
@@ -96,7 +111,13 @@ impl From<EncodedSettings> for ClusterSettings {
             match rule {
                 PrefixRule::AckEvery => settings.keys.extend([(prefix, None)]),
                 PrefixRule::AckPrimary(rule) => settings.keys.extend([(prefix, Some(rule))]),
-                PrefixRule::Cache(rule) => settings.caches.0.extend([(prefix, rule)]),
+                PrefixRule::Cache { bytes_max, except } => {
+                    let policy = EvictionPolicy::default();
+                    settings.caches.0.insert(prefix, CacheRule { bytes_max, except, policy });
+                }
+                PrefixRule::CacheWithPolicy { bytes_max, except, policy } => {
+                    settings.caches.0.insert(prefix, CacheRule { bytes_max, except, policy });
+                }
             }
         }
         settings

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use cache::SettingsCache;
-pub use caches::{CacheRule, CacheRules, EvictionRequest};
+pub use caches::{CacheRule, CacheRules, EvictionPolicy, EvictionRequest};
 pub use elastic::{ElasticSettings, Scaling};
 pub use entries::SettingsDiff;
 pub use logins::{ConnectionLogins, NamespaceDirectory};

@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::CacheRule;
+use super::{CacheRule, EvictionPolicy};
 use crate::database::Database;
 use crate::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
 use crate::mutants::{Mutant, planted};
@@ -46,6 +46,7 @@ pub struct NamespaceOptions {
     pub databases: u8,
     /// The databases whose keys may be evicted.
     pub cache_databases: BTreeSet<u8>,
+    pub cache_policy: EvictionPolicy,
     /// Whether `FLUSHDB` and `FLUSHALL` are allowed.
     pub may_flush: bool,
     /// The values that `CONFIG SET` has assigned.
@@ -124,6 +125,7 @@ impl Default for NamespaceOptions {
             bytes_max: None,
             databases: Database::COUNT,
             cache_databases: BTreeSet::new(),
+            cache_policy: EvictionPolicy::default(),
             may_flush: true,
             parameters: ConfigParameters::new(),
             is_offline: false,
@@ -133,7 +135,7 @@ impl Default for NamespaceOptions {
 
 impl NamespaceOptions {
     /// The limit on the names and values of `parameters`. All that a sidecar knows fit.
-    const PARAMETER_BYTES_MAX: usize = 2 << 10;
+    pub const PARAMETER_BYTES_MAX: usize = 8 << 10;
 
     fn check(&self) -> Result<(), NamespaceError> {
         let parameters = self.parameters.iter().map(|(name, value)| name.len() + value.len());
@@ -146,6 +148,12 @@ impl NamespaceOptions {
         } else {
             return Ok(());
         })
+    }
+
+    /// `None` unless the database is a cache.
+    #[must_use]
+    pub fn policy_of(&self, database: u8) -> Option<EvictionPolicy> {
+        self.cache_databases.contains(&database).then_some(self.cache_policy)
     }
 
     /// The prefixes of the stored keys of the cache databases.
@@ -206,8 +214,10 @@ impl Namespaces {
 
     /// The cache databases of all namespaces. They have no sizes of their own.
     pub fn cache_rules(&self) -> impl Iterator<Item = (Key, CacheRule)> {
-        let prefixes = self.live.iter().flat_map(|(prefix, it)| it.options.cache_prefixes(*prefix));
-        prefixes.map(|prefix| (prefix, CacheRule::default()))
+        self.live.iter().flat_map(|(prefix, Namespace { options, .. })| {
+            let rule = CacheRule { policy: options.cache_policy, ..CacheRule::default() };
+            options.cache_prefixes(*prefix).map(move |prefix| (prefix, rule.clone()))
+        })
     }
 
     /// `place` chooses the key set of a new namespace.

@@ -77,7 +77,7 @@ pub struct RdbKey {
 pub enum RdbValuePart {
     String(Bytes),
     Element(Element),
-    /// Why the key cannot be imported: a phrase such as "has fields with a TTL".
+    /// Why the key cannot be imported: a phrase such as "has the module type ReJSON-RL".
     Unsupported(String),
 }
 

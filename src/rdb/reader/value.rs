@@ -10,8 +10,6 @@ use super::packed::{PackedEntries, PackedFormat};
 use super::{RdbDialect, RdbValuePart};
 use crate::element::Element;
 
-const HAS_FIELD_TTLS: &str = "has fields with a TTL";
-
 /// The containers of a quicklist's nodes, since RDB version 10.
 const NODE_PLAIN: u64 = 1;
 const NODE_PACKED: u64 = 2;
@@ -109,12 +107,14 @@ impl<R: Read> ValueReader<'_, R> {
             RdbEncoding::Items => self.repeat(Self::item),
             RdbEncoding::Fields => self.repeat(Self::field),
             RdbEncoding::FieldsAfterTtls { has_lowest_deadline } => {
-                self.input.skip(if has_lowest_deadline { 8 } else { 0 })?;
+                // 0 stands for no TTL, and 1 for the lowest deadline.
+                let lowest = if has_lowest_deadline { self.input.time_ms()? } else { Some(1) };
                 self.repeat(|reader| {
-                    if reader.input.length()? != 0 {
-                        reader.unsupported(HAS_FIELD_TTLS);
-                    }
-                    reader.field()
+                    let offset = reader.input.length()?.checked_sub(1);
+                    let deadline = offset.map(|it| it.saturating_add(lowest.unwrap_or(0)));
+                    let field = Element::field(reader.string()?, reader.string()?, deadline);
+                    reader.element(field);
+                    Ok(())
                 })
             }
             RdbEncoding::PackedFieldsWithTtls { has_lowest_deadline } => {
@@ -122,10 +122,9 @@ impl<R: Read> ValueReader<'_, R> {
                 self.packed(PackedFormat::Listpack, PackedContent::FieldsWithTtls)
             }
             RdbEncoding::FieldsBeforeDeadlines => self.repeat(|reader| {
-                reader.field()?;
-                if reader.input.time_ms()?.is_some() {
-                    reader.unsupported(HAS_FIELD_TTLS);
-                }
+                let (field, value) = (reader.string()?, reader.string()?);
+                let deadline = reader.input.time_ms()?;
+                reader.element(Element::field(field, value, deadline));
                 Ok(())
             }),
             RdbEncoding::TextScores => self.repeat(|reader| {
@@ -223,13 +222,12 @@ impl<R: Read> ValueReader<'_, R> {
             self.element(match content {
                 PackedContent::Items => Element::Item(first),
                 PackedContent::Scores => Element::Scored(first, parse_score(&entries.entry()?)?),
-                PackedContent::Fields | PackedContent::FieldsWithTtls => {
-                    Element::Field(first, entries.entry()?)
+                PackedContent::Fields => Element::Field(first, entries.entry()?),
+                PackedContent::FieldsWithTtls => {
+                    let (value, deadline) = (entries.entry()?, entries.integer()?.try_into().ok()?);
+                    Element::field(first, value, Some(deadline).filter(|it| *it != 0))
                 }
             });
-            if matches!(content, PackedContent::FieldsWithTtls) && entries.integer()? != 0 {
-                self.unsupported(HAS_FIELD_TTLS);
-            }
         }
         Some(())
     }

@@ -32,7 +32,7 @@ impl Listpack {
     pub fn new(version: RdbVersion) -> Listpack {
         let length_limits = match version {
             RdbVersion::V9 => &OLD_LENGTH_LIMITS,
-            RdbVersion::V10 => &LENGTH_LIMITS,
+            RdbVersion::V10 | RdbVersion::V12 | RdbVersion::V80 => &LENGTH_LIMITS,
         };
         Listpack { bytes: vec![0; HEADER_BYTES], entries: 0, length_limits }
     }

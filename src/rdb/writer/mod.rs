@@ -17,7 +17,7 @@ use crate::list::{ListingError, list_elements};
 use crate::local::{CollectionView, LocalCollectionError};
 use crate::reader::{OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT};
 
-/// The versions differ only in their streams.
+/// The versions differ only in their streams, and in hashes whose fields have TTLs.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub enum RdbVersion {
     /// Redis 5.0 and later. It lacks the counters for the lag of a consumer group.
@@ -25,7 +25,14 @@ pub enum RdbVersion {
     /// Redis 7.0 and later, and Valkey.
     #[default]
     V10 = 10,
+    /// Redis 7.4 and later. It adds the TTLs of fields.
+    V12 = 12,
+    /// Valkey 9 and later, which has another encoding for them.
+    V80 = 80,
 }
+
+/// Redis refuses a later expiry time of a field, which is in the year 4199.
+pub const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
 
 #[derive(Clone, Copy)]
 pub enum RdbValue<'a> {
@@ -72,7 +79,10 @@ impl<W: Write> Write for Checksummed<W> {
 impl<W: Write> RdbWriter<W> {
     pub fn new(out: W, version: RdbVersion) -> io::Result<RdbWriter<W>> {
         let mut out = Checksummed::new(out);
-        write!(out, "REDIS{:04}", version as u8)?;
+        match version {
+            RdbVersion::V80 => write!(out, "VALKEY{:03}", version as u8)?,
+            _ => write!(out, "REDIS{:04}", version as u8)?,
+        }
         Ok(RdbWriter { out, version, database: None })
     }
 
@@ -111,6 +121,11 @@ impl<W: Write> RdbWriter<W> {
 }
 
 impl RdbValue<'_> {
+    /// Whether the value needs `RdbVersion::V12` or later.
+    pub fn has_field_ttls(self) -> bool {
+        matches!(self, RdbValue::Collection(it) if it.earliest_field_deadline().is_some())
+    }
+
     /// Whether Redis 7.0 and Valkey 9 need different encodings of this value.
     pub fn needs_matching_version(self) -> bool {
         let RdbValue::Collection(collection) = self else { return false };
@@ -133,11 +148,19 @@ impl RdbValue<'_> {
         Ok(match (collection.kind, version) {
             (ValueKind::List, _) => 1,
             (ValueKind::Set, _) => 2,
-            (ValueKind::Hash, _) => 4,
+            (ValueKind::Hash, _) if !self.has_field_ttls() => 4,
+            (ValueKind::Hash, RdbVersion::V12) => 24,
+            (ValueKind::Hash, RdbVersion::V80) => 22,
             (ValueKind::SortedSet, _) => 5,
             (ValueKind::Stream, RdbVersion::V9) => 15,
-            (ValueKind::Stream, RdbVersion::V10) => 19,
-            (ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart, _) => {
+            (ValueKind::Stream, _) => 19,
+            (
+                ValueKind::Hash
+                | ValueKind::String
+                | ValueKind::PagedString
+                | ValueKind::MessagePart,
+                _,
+            ) => {
                 return Err(ListingError::Collection(LocalCollectionError::Invalid));
             }
         })
@@ -155,6 +178,9 @@ impl RdbValue<'_> {
         if collection.kind == ValueKind::Stream {
             return stream::write(out, collection, version);
         }
+        if let Some(earliest) = collection.earliest_field_deadline() {
+            return write_expiring_fields(out, collection, earliest, version);
+        }
         write_length(out, length_of(collection.kind, &collection.header))?;
         list_elements(collection, &mut |element| match element {
             Element::Item(item) => write_string(out, &item),
@@ -169,6 +195,39 @@ impl RdbValue<'_> {
             _ => unreachable!("only a stream has other elements"),
         })
     }
+}
+
+/// Redis writes each deadline before its field, relative to the `earliest`, and Valkey after it.
+fn write_expiring_fields(
+    out: &mut impl Write,
+    hash: &CollectionView<'_>,
+    earliest: u64,
+    version: RdbVersion,
+) -> Result<(), ListingError> {
+    let is_valkey = version == RdbVersion::V80;
+    let earliest = earliest.min(FIELD_DEADLINE_MAX);
+    if !is_valkey {
+        out.write_all(&earliest.to_le_bytes())?;
+    }
+    write_length(out, length_of(hash.kind, &hash.header))?;
+    list_elements(hash, &mut |element| {
+        let (field, value, deadline) = match element {
+            Element::Field(field, value) => (field, value, None),
+            Element::ExpiringField(field, value, deadline) => (field, value, Some(deadline)),
+            _ => unreachable!("a hash has only fields"),
+        };
+        if !is_valkey {
+            let offset = |deadline: u64| deadline.min(FIELD_DEADLINE_MAX).saturating_sub(earliest);
+            write_length(out, deadline.map_or(0, |deadline| offset(deadline) + 1))?;
+        }
+        write_string(out, &field)?;
+        write_string(out, &value)?;
+        if is_valkey {
+            let deadline = deadline.map_or(-1, |it| i64::try_from(it).unwrap_or(i64::MAX));
+            out.write_all(&deadline.to_le_bytes())?;
+        }
+        Ok(())
+    })
 }
 
 pub fn write_string(out: &mut impl Write, string: &[u8]) -> io::Result<()> {

@@ -103,7 +103,7 @@ impl<W: Write> StreamWriter<'_, W> {
                 self.end_node()?;
                 write_length(self.out, self.counts.entries)?;
                 self.id(last_id)?;
-                if self.version == RdbVersion::V10 {
+                if self.version >= RdbVersion::V10 {
                     self.id(self.counts.first_id.unwrap_or(StreamId::ZERO))?;
                     self.id(max_deleted_id)?;
                     write_length(self.out, entries_added)?;
@@ -115,7 +115,7 @@ impl<W: Write> StreamWriter<'_, W> {
                 self.consumers = Some(Vec::new());
                 write_string(self.out, &name)?;
                 self.id(last_id)?;
-                if self.version == RdbVersion::V10 {
+                if self.version >= RdbVersion::V10 {
                     // An unknown count is -1.
                     write_length(self.out, entries_read.unwrap_or(u64::MAX))?;
                 }
@@ -129,7 +129,10 @@ impl<W: Write> StreamWriter<'_, W> {
                 let consumer = consumer.expect("a pending entry follows its consumer");
                 consumer.pending.push(Delivery { id, time_ms, count });
             }
-            Element::Item(_) | Element::Field(..) | Element::Scored(..) => {
+            Element::Item(_)
+            | Element::Field(..)
+            | Element::ExpiringField(..)
+            | Element::Scored(..) => {
                 unreachable!("a stream has no such element")
             }
         }

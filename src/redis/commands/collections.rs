@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use tandem_protocol::collections::{Operation, OperationReply};
 
+use super::field_ttls::FieldTtlFormat;
 use super::hashes::HashFormat;
 use super::lists::ListFormat;
 use super::sets::SetFormat;
@@ -19,6 +20,7 @@ use crate::resp::reply::RespReply;
 pub enum CollectionFormat {
     List(ListFormat),
     Hash(HashFormat),
+    FieldTtls(FieldTtlFormat),
     Set(SetFormat),
     SortedSet(SortedSetFormat),
     Stream(StreamFormat),
@@ -30,6 +32,9 @@ impl CollectionFormat {
         match (self, reply) {
             (CollectionFormat::List(format), OperationReply::List(reply)) => format.reply(reply),
             (CollectionFormat::Hash(format), OperationReply::Hash(reply)) => format.reply(reply),
+            (CollectionFormat::FieldTtls(format), OperationReply::Hash(reply)) => {
+                format.reply(reply)
+            }
             (CollectionFormat::Set(format), OperationReply::Set(reply)) => format.reply(reply),
             (CollectionFormat::SortedSet(format), OperationReply::SortedSet(reply)) => {
                 format.reply(reply)

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::parsed::ParsedCommand;
 use super::time::{time_reply, wall_micros};
-use super::{ParseResult, is_keyword, quoted, unknown_subcommand, wrong_arity};
+use super::{ParseResult, help, is_keyword, quoted, unknown_subcommand, wrong_arity};
 use crate::resp::reply::RespReply;
 
 /// A primary without Redis replicas.
@@ -29,6 +29,7 @@ pub(super) fn latency(args: &[Bytes]) -> ParseResult {
     Ok(ParsedCommand::Reply(match (quoted(&args[1]).to_lowercase().as_str(), &args[2..]) {
         ("latest", []) | ("history", [_]) => RespReply::Array(Vec::new()),
         ("histogram", _) => RespReply::Map(Vec::new()),
+        ("help", []) => help("LATENCY"),
         ("reset", _) => RespReply::Integer(0),
         ("doctor", []) => RespReply::bulk(
             "The sidecar has no latency monitor. Use SLOWLOG, or the metrics of --resp-metrics.\n",
@@ -46,7 +47,8 @@ pub(super) fn module(args: &[Bytes]) -> ParseResult {
         [_, arg] if is_keyword(arg, "list") => {
             Ok(ParsedCommand::Reply(RespReply::Array(Vec::new())))
         }
-        _ => Err(RespReply::error("ERR MODULE is not supported: Tandem does not have modules")),
+        [_, arg] if is_keyword(arg, "help") => Ok(ParsedCommand::Reply(help("MODULE"))),
+        _ => Err(unknown_subcommand("module", &args[1], &["list"])),
     }
 }
 

@@ -63,7 +63,7 @@ impl<'a> SetOrGetexOptions<'a> {
     }
 }
 
-fn invalid_time(command: &str) -> RespReply {
+pub(super) fn invalid_time(command: &str) -> RespReply {
     RespReply::error(format!("ERR invalid expire time in '{command}' command"))
 }
 
@@ -129,11 +129,18 @@ pub fn getex(args: &[Bytes]) -> ParseResult {
 
 pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
     let name = String::from_utf8_lossy(&args[0]).to_lowercase();
+    let when = expire_condition(&args[3..])?;
+    let lifetime = ttl(number(&args[2])?, unit, is_absolute, &name)?;
+    update(args, Only::Always, Action::Expire(lifetime, when), Bytes::new())
+}
+
+/// Parses `NX`, `XX`, `GT` and `LT`.
+pub(super) fn expire_condition(options: &[Bytes]) -> Result<When, RespReply> {
     let mut nx = false;
     let mut xx = false;
     let mut gt = false;
     let mut lt = false;
-    for arg in &args[3..] {
+    for arg in options {
         match arg {
             _ if is_keyword(arg, "nx") => nx = true,
             _ if is_keyword(arg, "xx") => xx = true,
@@ -150,16 +157,14 @@ pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
     if gt && lt {
         return Err(RespReply::error("ERR GT and LT options at the same time are not compatible"));
     }
-    let when = match (nx, xx, gt, lt) {
+    Ok(match (nx, xx, gt, lt) {
         (true, ..) => When::Endless,
         (_, _, true, _) => When::Later,
         (_, true, _, true) => When::ExpiringSooner,
         (_, _, _, true) => When::Sooner,
         (_, true, ..) => When::Expiring,
         _ => When::Always,
-    };
-    let lifetime = ttl(number(&args[2])?, unit, is_absolute, &name)?;
-    update(args, Only::Always, Action::Expire(lifetime, when), Bytes::new())
+    })
 }
 
 pub fn expiretime(args: &[Bytes], seconds: bool) -> ParseResult {

@@ -9,6 +9,7 @@ use super::collections::{CollectionFormat, collection};
 use super::elements::{
     ElementScanArguments, bulks, count_reply, one_random_element, random_elements, scan_reply,
 };
+use super::errors::unexpected_result;
 use super::table::{ONE, read, write};
 use super::{CommandSpec, ParseResult, is_keyword, number, syntax_error, wrong_arity};
 use crate::resp::number::float;
@@ -92,6 +93,7 @@ impl HashFormat {
                 RespReply::error("ERR increment would produce NaN or Infinity")
             }
             HashReply::Overflow => RespReply::error("ERR increment or decrement would overflow"),
+            HashReply::Deadlines { .. } | HashReply::TtlOutcomes(_) => unexpected_result(),
         }
     }
 

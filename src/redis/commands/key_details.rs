@@ -1,12 +1,12 @@
-//! `MEMORY USAGE` and `OBJECT ENCODING`, which are derived from a key's type and size.
+//! `MEMORY` and `OBJECT ENCODING`, which are derived from a key's type and size.
 
 use bytes::Bytes;
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::message::KeyMetadata;
 use tandem_protocol::space::DataSize;
 
-use super::parsed::{AtomicCommand, ParsedCommand};
-use super::{ParseResult, is_keyword, number, syntax_error, unknown_subcommand};
+use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
+use super::{ParseResult, help, is_keyword, number, syntax_error, unknown_subcommand};
 use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
@@ -29,7 +29,18 @@ pub(super) fn memory(args: &[Bytes]) -> ParseResult {
             Ok(ParsedCommand::Atomic(AtomicCommand::MemoryUsage(key.clone())))
         }
         [arg] if is_keyword(arg, "purge") => Ok(ParsedCommand::Reply(RespReply::OK)),
-        _ => Err(unknown_subcommand("memory", &args[1], &["purge", "usage"])),
+        [arg] if is_keyword(arg, "stats") => {
+            Ok(ParsedCommand::Local(LocalCommand::MemoryStats, Vec::new()))
+        }
+        [arg] if is_keyword(arg, "doctor") || is_keyword(arg, "malloc-stats") => {
+            let text = "The data is on Tandem's servers. `tandem status` shows their usage.\n";
+            Ok(ParsedCommand::Reply(RespReply::Verbatim { format: *b"txt", text: text.into() }))
+        }
+        [arg] if is_keyword(arg, "help") => Ok(ParsedCommand::Reply(help("MEMORY"))),
+        _ => {
+            let known = ["doctor", "malloc-stats", "purge", "stats", "usage"];
+            Err(unknown_subcommand("memory", &args[1], &known))
+        }
     }
 }
 

@@ -8,7 +8,8 @@ use super::databases::{DatabaseProcedure, database};
 use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
 use super::strings::update;
 use super::{
-    ParseResult, is_flush_mode, is_keyword, multi_key, number, quoted, single_key, syntax_error,
+    ParseResult, help, is_flush_mode, is_keyword, multi_key, number, quoted, single_key,
+    syntax_error, unknown_subcommand,
 };
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
@@ -60,20 +61,21 @@ pub(super) fn copy(args: &[Bytes]) -> ParseResult {
 
 pub(super) fn object(args: &[Bytes]) -> ParseResult {
     let Some(key) = args.get(2) else {
-        return Err(RespReply::error(
-            "ERR syntax error; use OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key",
-        ));
+        return match is_keyword(&args[1], "help") {
+            true => Ok(ParsedCommand::Reply(help("OBJECT"))),
+            false => Err(unknown_subcommand("object", &args[1], &[])),
+        };
     };
     let key_command = |op, format| Ok(ParsedCommand::SingleKey(KeyCommand::new(key, op, format)));
     match &args[1] {
         arg if is_keyword(arg, "encoding") => {
             Ok(ParsedCommand::Atomic(AtomicCommand::Encoding(key.clone())))
         }
-        arg if is_keyword(arg, "refcount") => key_command(KeyOp::Stat, ReplyFormat::Exists),
+        arg if is_keyword(arg, "refcount") => key_command(KeyOp::Stat, ReplyFormat::IfExists(1)),
         arg if is_keyword(arg, "idletime") || is_keyword(arg, "freq") => {
-            key_command(KeyOp::Stat, ReplyFormat::Idle)
+            key_command(KeyOp::Stat, ReplyFormat::IfExists(0))
         }
-        _ => Err(syntax_error()),
+        _ => Err(unknown_subcommand("object", &args[1], &[])),
     }
 }
 

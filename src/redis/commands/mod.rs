@@ -15,9 +15,11 @@ pub mod dump;
 mod elements;
 pub mod errors;
 mod expiry;
+mod field_ttls;
 mod flags;
 mod geo;
 pub mod hashes;
+mod help;
 pub mod hyperloglogs;
 pub mod key_command;
 mod key_details;
@@ -66,8 +68,9 @@ use parsed::{ParsedCommand, ReplyAggregation};
 use subcommands::Subcommands;
 
 pub use flags::CommandFlag;
+pub use help::help;
 pub use table::{COMMANDS, category_of};
-pub use unsupported::{missing_feature, unsupported};
+pub use unsupported::{advice, missing_feature};
 
 /// A parsed command, or the error reply.
 pub type ParseResult = Result<ParsedCommand, RespReply>;
@@ -237,15 +240,16 @@ fn counted_keys<const AT: usize>(args: &[Bytes]) -> Range<usize> {
     AT + 1..AT + 1 + count.clamp(0, args.len() as i64) as usize
 }
 
-/// The error for an unknown or unsupported command.
+/// The error for an unknown or unsupported command. It starts as in Redis, because libraries test
+/// for that text to choose a fallback.
 #[must_use]
 pub fn unknown(args: &[Bytes]) -> RespReply {
-    if let Some(error) = unsupported(&args[0]) {
-        return error;
-    }
     let rest: String = args[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
     let name = quoted(&args[0]);
-    RespReply::error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
+    let advice = advice(&name).unwrap_or_default();
+    RespReply::error(format!(
+        "ERR unknown command '{name}', with args beginning with: {rest}{advice}"
+    ))
 }
 
 /// An argument as Redis quotes it in an error: up to its first NUL, and at most 128 bytes.
@@ -262,12 +266,16 @@ pub fn wrong_arity(name: &str) -> RespReply {
 /// The error for a subcommand that is not among `known`, or has the wrong number of arguments.
 #[must_use]
 pub fn unknown_subcommand(command: &str, given: &[u8], known: &[&str]) -> RespReply {
-    match known.iter().find(|it| is_keyword(given, it)) {
+    match known.iter().chain(&["help"]).find(|it| is_keyword(given, it)) {
         Some(name) => wrong_arity(&format!("{command}|{name}")),
         None => {
             let given = quoted(given);
-            let known = known.join(", ").to_uppercase();
-            RespReply::error(format!("ERR unknown subcommand '{given}'. Try one of {known}."))
+            let advice = advice(&format!("{command}|{given}"));
+            let advice = advice.map(|advice| format!(" {advice}")).unwrap_or_default();
+            let command = command.to_uppercase();
+            RespReply::error(format!(
+                "ERR unknown subcommand '{given}'. Try {command} HELP.{advice}"
+            ))
         }
     }
 }

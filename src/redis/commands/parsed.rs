@@ -134,11 +134,14 @@ pub enum LocalCommand {
     Exec,
     Hello,
     Info,
+    MemoryStats,
     Monitor,
     Multi,
     PubSub,
     Quit,
     Reset,
+    /// `SAVE`, `BGSAVE`, `BGREWRITEAOF` or `LASTSAVE`.
+    Save,
     Select(DatabaseNumber),
     Slowlog,
     Subscribe(SubscriptionKind),
@@ -146,5 +149,6 @@ pub enum LocalCommand {
     Unsubscribe(SubscriptionKind),
     Unwatch,
     Wait,
+    WaitAof,
     Watch,
 }

@@ -41,8 +41,8 @@ pub enum ReplyFormat {
         now: u64,
     },
     Type,
-    /// 0 if the key exists, because accesses are not tracked.
-    Idle,
+    /// This number if the key exists, and otherwise null.
+    IfExists(u8),
     /// The number of subscribers to a published message.
     Receivers(u64),
 }
@@ -165,8 +165,10 @@ impl ReplyFormat {
             (ReplyFormat::Exists, KeyOutcome::Stat(length, _)) => {
                 RespReply::Integer(i64::from(length.is_some()))
             }
-            (ReplyFormat::Idle, KeyOutcome::Stat(None, _)) => RespReply::Null,
-            (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => RespReply::Integer(0),
+            (ReplyFormat::IfExists(_), KeyOutcome::Stat(None, _)) => RespReply::Null,
+            (ReplyFormat::IfExists(number), KeyOutcome::Stat(Some(_), _)) => {
+                RespReply::Integer(number.into())
+            }
             (ReplyFormat::Type, KeyOutcome::Stat(key, _)) => {
                 RespReply::Simple(key.map_or("none", |(kind, _)| kind.name()))
             }

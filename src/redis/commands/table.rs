@@ -25,8 +25,9 @@ use super::strings::{
     update,
 };
 use super::{
-    CommandSpec, KeySpec, ParseResult, channels, databases, dump, geo, hashes, hyperloglogs, lists,
-    multi_key, number, scripts, sets, single_key, sort, sorted_sets, streams, subcommands,
+    CommandSpec, KeySpec, ParseResult, channels, databases, dump, field_ttls, geo, hashes,
+    hyperloglogs, lists, multi_key, number, scripts, sets, single_key, sort, sorted_sets, streams,
+    subcommands,
 };
 use crate::commands::key_command::KeyOp;
 use crate::commands::reply_format::ReplyFormat;
@@ -76,11 +77,12 @@ macro_rules! local {
 }
 
 /// The tables of the other modules, each with the ACL category of its commands.
-const GROUPS: [(&str, &[CommandSpec]); 12] = [
+const GROUPS: [(&str, &[CommandSpec]); 13] = [
     ("@pubsub", channels::COMMANDS),
     ("@keyspace", databases::COMMANDS),
     ("@keyspace", dump::COMMANDS),
     ("@geo", geo::COMMANDS),
+    ("@hash", field_ttls::COMMANDS),
     ("@hash", hashes::COMMANDS),
     ("@hyperloglog", hyperloglogs::COMMANDS),
     ("@list", lists::COMMANDS),
@@ -111,6 +113,8 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("acl", -2, NO_KEYS, local!(Acl)),
     write("append", 3, ONE, append),
     read("auth", -2, NO_KEYS, local!(Auth)).with(AllowedBeforeAuth),
+    read("bgrewriteaof", 1, NO_KEYS, local!(Save)),
+    read("bgsave", -1, NO_KEYS, local!(Save)),
     read("bitcount", -2, ONE, bitcount),
     write("bitfield", -2, ONE, |args| bitfield(args, false)),
     read("bitfield_ro", -2, ONE, |args| bitfield(args, true)),
@@ -158,6 +162,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("keys", 2, NO_KEYS, |args| {
         Ok(ParsedCommand::Keyspace(KeyspaceCommand::Matching(args[1].clone())))
     }),
+    read("lastsave", 1, NO_KEYS, local!(Save)),
     read("latency", -2, NO_KEYS, latency),
     read("lcs", -3, TWO, lcs),
     read("memory", -2, SECOND, memory),
@@ -199,6 +204,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         .with(AllowedForSubscriber)
         .with(NeverQueued),
     read("role", 1, NO_KEYS, role),
+    read("save", 1, NO_KEYS, local!(Save)),
     read("scan", -2, NO_KEYS, scan),
     write("set", -3, ONE, set).with(Overwrites),
     write("setbit", 4, ONE, setbit),
@@ -219,5 +225,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("unlink", -2, ALL, delete).with(RemovesElements),
     read("unwatch", 1, NO_KEYS, local!(Unwatch)),
     read("wait", 3, NO_KEYS, local!(Wait)),
+    read("waitaof", 4, NO_KEYS, local!(WaitAof)),
     read("watch", -2, ALL, local!(Watch)).with(RefusedInMulti),
 ];

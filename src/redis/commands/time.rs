@@ -28,6 +28,11 @@ pub fn with_frozen_time<T>(commands: impl FnOnce() -> T) -> T {
     result
 }
 
+/// Gives the next script of a pipeline another `TIME`, which applications use as a unique name.
+pub fn advance_frozen_time() {
+    FROZEN_MICROS.set(FROZEN_MICROS.get().map(|micros| micros + 1));
+}
+
 /// The reply to `TIME`.
 pub fn time_reply(micros: i128) -> RespReply {
     let parts = [micros / 1_000_000, micros % 1_000_000];

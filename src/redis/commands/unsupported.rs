@@ -1,15 +1,9 @@
 //! The commands of Redis, Valkey and their modules that Tandem refuses, each with an alternative.
 
-use super::{find, is_keyword, quoted};
-use crate::resp::reply::RespReply;
+use super::{find, is_keyword};
 
 /// Completes "Tandem does not have ...". A name that ends in a dot is the prefix of a module.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    (
-        "TTLs of hash fields; use a key for each field",
-        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
-         hsetex httl",
-    ),
     ("this command; use DUMP and RESTORE, or `tandem export --to`", "migrate"),
     ("this command, because a database is a prefix of its keys; use MOVE", "swapdb"),
     ("this command; use several commands in MULTI or a script", "digest increx msetex"),
@@ -27,17 +21,21 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     (
         "modules; use strings, collections and scripts",
-        "bf. cf. cms. ft. graph. json. search. tdigest. topk. ts.",
+        "bf. cf. cms. ft. graph. json. search. tdigest. topk. ts. module|load module|loadex \
+         module|unload",
     ),
     (
-        "users that commands can change; edit the file of --resp-users",
+        "users that commands can change; edit the file of --resp-users, and [access] in \
+         cluster.toml",
         "acl|deluser acl|load acl|save acl|setuser",
     ),
     (
-        "snapshots or an append-only file of its own; use `tandem admin backup`",
-        "bgrewriteaof bgsave lastsave save",
+        "permissions for commands; use ACL LIST",
+        "acl|cat acl|dryrun acl|genpass acl|getuser acl|log",
     ),
-    ("this command; every acknowledged write is already replicated", "waitaof"),
+    ("this command; stop the sidecar instead", "client|pause client|unpause"),
+    ("this command; use `tandem import`", "client|import-source"),
+    ("this command; use SLOWLOG", "latency|graph"),
     (
         "Redis replication, because it replicates and fails over by itself; to migrate, use \
          `tandem import --follow`",
@@ -61,11 +59,10 @@ fn listed(name: &[u8]) -> Option<&'static str> {
     UNSUPPORTED.iter().find(|(_, names)| has_name(names)).map(|(feature, _)| *feature)
 }
 
-/// The error for a command of a Redis feature that Tandem does not have.
-#[must_use]
-pub fn unsupported(name: &[u8]) -> Option<RespReply> {
-    let (feature, name) = (listed(name)?, quoted(name).to_uppercase());
-    Some(RespReply::error(format!("ERR {name} is not supported: Tandem does not have {feature}")))
+/// What follows Redis's error for a command that Tandem does not have, named as in
+/// `missing_feature`.
+pub fn advice(name: &str) -> Option<String> {
+    listed(name.as_bytes()).map(|feature| format!("(Tandem does not have {feature})"))
 }
 
 /// Why an application cannot use a command, which is named as in `INFO commandstats`, such as

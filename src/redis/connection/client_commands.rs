@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::pending::ClientReplyMode;
 use super::socket::ClientSocket;
 use super::tracking;
-use crate::commands::{choice, is_keyword, number, quoted, syntax_error, unknown_subcommand};
+use crate::commands::{choice, help, is_keyword, number, quoted, syntax_error, unknown_subcommand};
 use crate::execution::runner::CommandResult;
 use crate::introspection::client_filter::ClientFilter;
 use crate::resp::reply::RespReply;
@@ -89,12 +89,7 @@ pub(super) async fn run(socket: &mut ClientSocket, args: &[Bytes]) -> CommandRes
         }),
         // As in Valkey, unknown capabilities are ignored.
         ("capa", [_, ..]) => {}
-        (name @ ("pause" | "unpause"), _) => {
-            let name = name.to_uppercase();
-            return Err(RespReply::error(format!(
-                "ERR CLIENT {name} is not supported; stop the sidecar instead"
-            )));
-        }
+        ("help", []) => return Ok(help("CLIENT")),
         _ => return Err(unknown_subcommand("client", &args[0], SUBCOMMANDS)),
     }
     Ok(RespReply::OK)

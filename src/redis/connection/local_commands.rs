@@ -10,9 +10,9 @@ use super::pending::ClientReplyMode;
 use super::subscriptions::Subscriptions;
 use crate::commands::parsed::LocalCommand;
 use crate::commands::subscribers::SubscriptionKind;
-use crate::commands::{is_keyword, number, syntax_error};
+use crate::commands::{is_keyword, syntax_error};
 use crate::execution::runner::CommandResult;
-use crate::introspection::{REDIS_VERSION, acl, command_info, config, info};
+use crate::introspection::{REDIS_VERSION, acl, command_info, config, info, persistence};
 use crate::resp::number::integer;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::clients::ClientActivity;
@@ -44,6 +44,7 @@ impl RespConnection {
                 return result;
             }
             LocalCommand::Info => return Ok(info::run(&self.server, &args[1..]).await),
+            LocalCommand::MemoryStats => return Ok(info::memory_stats(&self.server).await),
             LocalCommand::Monitor => self.server.user.monitors.add(&self.socket.record.pushes),
             LocalCommand::Multi => self.multi = Some(MultiState::default()),
             LocalCommand::PubSub => {
@@ -55,9 +56,13 @@ impl RespConnection {
                 self.reset();
                 return Ok(RespReply::Simple("RESET"));
             }
+            LocalCommand::Save => return persistence::save(&self.server, args).await,
             LocalCommand::Slowlog => return self.server.user.slowlog.run(&args[1..]),
             LocalCommand::Unwatch => self.watched = WatchedKeys::default(),
-            LocalCommand::Wait => return self.wait_replicas(&args[1..]).await,
+            LocalCommand::Wait => {
+                return persistence::wait(&self.server, &args[1..]).await.map(RespReply::Integer);
+            }
+            LocalCommand::WaitAof => return persistence::wait_aof(&self.server, &args[1..]).await,
             LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_) => {
                 let RespConnection { socket, runner, subscriptions, .. } = self;
                 let change = subscriptions.apply(socket, runner, command, &args[1..]);
@@ -166,19 +171,5 @@ impl RespConnection {
             ("role", RespReply::bulk("master")),
             ("modules", RespReply::Array(Vec::new())),
         ]))
-    }
-
-    /// `WAIT`: the smallest number of secondaries of any key set. Secondaries have every
-    /// acknowledged write.
-    async fn wait_replicas(&self, args: &[Bytes]) -> Result<RespReply, RespReply> {
-        number(&args[0])?;
-        if number(&args[1])? < 0 {
-            return Err(RespReply::error("ERR timeout is negative"));
-        }
-        let view = self.server.cluster.client.view(self.server.cluster.options.timeout).await;
-        let view = view.map_err(RespReply::no_effect)?;
-        let configurations = view.sets.iter().filter_map(|it| it.configuration.as_ref());
-        let fewest = configurations.map(|it| it.secondaries.len()).min();
-        Ok(RespReply::Integer(fewest.unwrap_or(0) as i64))
     }
 }

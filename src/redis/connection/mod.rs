@@ -12,6 +12,7 @@ mod backlog;
 mod blocking;
 mod client_commands;
 mod dispatch;
+mod idle;
 mod input;
 mod local_commands;
 mod multi;
@@ -211,6 +212,9 @@ impl RespConnection {
                 replies: std::mem::take(&mut socket.output.buffer),
             });
         }
+        // As in Redis, a client that waits for messages is never idle.
+        let may_be_idle = subscriptions.is_empty();
+        let mut is_idle = false;
         let messages = tokio::select! {
             biased;
             () = socket.output.write_some(), if !is_sent => Ok(()),
@@ -218,7 +222,14 @@ impl RespConnection {
             messages = subscriptions.ready(is_sent) => messages,
             () = socket.record.pushes.ready(), if is_sent => Ok(()),
             () = server.until_draining() => Ok(()),
+            () = idle::timeout(&server.user, socket.now), if may_be_idle => {
+                is_idle = true;
+                Ok(())
+            }
         };
+        if is_idle && !server.user.monitors.has(&socket.record.pushes) {
+            socket.abort();
+        }
         if is_sent {
             SpareBuffers {
                 queue: queue.pipelined,

@@ -13,6 +13,7 @@ use super::backlog::BacklogAfterFailure;
 use super::socket::ClientSocket;
 use crate::commands::CommandCall;
 use crate::commands::errors::{cancelled, error_reply, is_unavailable};
+use crate::commands::key_command::KeyCommand;
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::alone::run_batch;
 use crate::execution::cluster::buffers_full;
@@ -23,7 +24,9 @@ use crate::execution::shared::pipelines::{PipelineQueue, RespPipeline, needs_res
 use crate::execution::shared::waiting_scripts::GROUP_COMMANDS_MAX;
 use crate::execution::steps::coalescing::CoalescedCommands;
 use crate::execution::steps::lease_ttls::LeaseTtlResolver;
+use crate::execution::steps::reserve::{ReserveUse, is_lock};
 use crate::plan::CommandSize;
+use crate::resp::failure::Failure;
 use crate::resp::reply::{RespReply, value_bytes};
 
 pub struct CommandQueue {
@@ -124,12 +127,14 @@ impl CommandQueue {
             Box::pin(self.run_scripts(socket)).await;
         }
         let steps = std::mem::take(&mut self.pipelined.size).steps;
+        let mut lock = None;
         // A lone command is one plain request, to which primary-only acknowledgement applies.
         if let [ParsedCommand::SingleKey(lone)] = &self.pipelined.commands[..]
             && !lone.op.is_collection()
             && !lone.format.reads_part()
             && let Some(ParsedCommand::SingleKey(command)) = self.pipelined.commands.pop()
         {
+            lock = is_lock(&command.op).then(|| command.clone());
             self.coalesced.add(command);
         } else if !self.pipelined.commands.is_empty() {
             Box::pin(self.run_pipeline(socket, steps)).await;
@@ -144,9 +149,24 @@ impl CommandQueue {
             None => {}
         }
         socket.now = clock::now();
-        while let Some(reply) = self.coalesced.next_reply() {
+        while let Some(mut reply) = self.coalesced.next_reply() {
+            if let RespReply::Error(Failure::OutOfSpace(_)) = reply
+                && let Some(command) = lock.take()
+            {
+                reply = Box::pin(self.lock_in_reserve(socket, command)).await;
+            }
             socket.reply_in_batch(reply).await;
         }
+    }
+
+    /// Only a batch can use the reserve of a full server or namespace (rule 16).
+    async fn lock_in_reserve(&mut self, socket: &mut ClientSocket, lock: KeyCommand) -> RespReply {
+        let run = async || run_batch(&self.runner, ParsedCommand::SingleKey(lock)).await;
+        let result = socket.while_connected(run).await;
+        if result.as_ref().is_err_and(is_unavailable) {
+            self.on_failure(socket);
+        }
+        result.unwrap_or_else(|error| error)
     }
 
     async fn run_scripts(&mut self, socket: &mut ClientSocket) {
@@ -193,6 +213,9 @@ impl CommandQueue {
             let runner = &self.runner;
             let reply_bytes_max = runner.cluster.options.reply_bytes_max;
             let is_large_read = |error: &EngineError| needs_reservation(error, reply_bytes_max);
+            let may_use_reserve = |error: &EngineError| {
+                error.is_full() && ReserveUse::of(&Vec::from_iter(command.steps())).is_some()
+            };
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
                 CommandOutcome::Done
                     if !has_memory
@@ -211,8 +234,10 @@ impl CommandQueue {
                     }
                     runner.reply_to(command, &mut results).await
                 }
-                CommandOutcome::Failed(error) if is_large_read(&error) || error.is_oversized() => {
-                    let run = async || match is_large_read(&error) {
+                CommandOutcome::Failed(error)
+                    if is_large_read(&error) || error.is_oversized() || may_use_reserve(&error) =>
+                {
+                    let run = async || match is_large_read(&error) || error.is_full() {
                         true => Box::pin(run_batch(runner, command)).await,
                         false => Box::pin(procedures::run_oversized(runner, command)).await,
                     };

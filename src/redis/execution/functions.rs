@@ -7,7 +7,7 @@ use tandem_os::clock;
 
 use super::cluster::ClusterAccess;
 use super::shared::thread_pool;
-use crate::commands::errors::error_reply;
+use crate::commands::errors::{error_reply, is_unavailable};
 use crate::commands::scripts::library::Library;
 use crate::commands::scripts::share::ScriptShare;
 use crate::resp::reply::RespReply;
@@ -37,7 +37,7 @@ pub async fn prepare_call(cluster: &ClusterAccess, name: &[u8]) -> Result<(), Re
         Ok(value) if cache.has_value(&value) => {}
         Ok(value) => cache
             .replace(value.clone(), load_all(value, cluster.user().scripts.share.clone()).await?),
-        Err(_) if has_fallback => {}
+        Err(error) if has_fallback && is_unavailable(&error_reply(&error)) => {}
         Err(error) => return Err(error_reply(&error)),
     }
     cache.finish_read(read);

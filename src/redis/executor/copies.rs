@@ -126,6 +126,9 @@ impl LocalKey {
         let context =
             ExecutionContext { pages: self, unused_id: CollectionId::default(), limits: LIMITS };
         let mut execution = start_operation(self, operation)?;
+        if execution.operation().needs_time() {
+            return Err(StepError::Paused);
+        }
         let executed = execution.resume(context, &mut WorkSlice::new(u64::MAX));
         Ok((execution, executed.map_err(StepError::Stopped)?.ok_or(StepError::Paused)?))
     }

@@ -34,7 +34,7 @@ use crate::commands::scripts::compile::{
     CompiledScript, DeclaredWriteMode, compile, compile_library,
 };
 use crate::commands::scripts::limits::ScriptLimits;
-use crate::commands::time::with_frozen_time;
+use crate::commands::time::{advance_frozen_time, with_frozen_time};
 use crate::commands::transactional::{Abort, Evaluation, EvaluationLimits};
 use crate::commands::user::UserState;
 use crate::commands::{CommandCall, CommandFlag, find};
@@ -104,6 +104,7 @@ impl ScriptExecutor {
             }
             let result;
             (result, evaluation) = crate::script::evaluate(&command, database, evaluation);
+            advance_frozen_time();
             let reply = result?;
             reply_bytes += value_bytes(&reply);
             if reply_bytes > program.reply_bytes_max.min(REPLY_BYTES_MAX) {

@@ -185,6 +185,7 @@ impl StreamApplier {
                     let append = Operation::Raw(RawOperation::Append(chunk.clone()));
                     let expire = (ttl != Ttl::Endless)
                         .then(|| update(Action::Expire(ttl, When::Always), Bytes::new()));
+                    planner.track_fields(key, chunk.field_deadlines());
                     planner.add_elements(key, KeyOp::Collection(append.encode()), expire);
                 }
             }

@@ -1,10 +1,11 @@
 //! Plans one transaction: its commands, the keys that must exist, and the changes of the index.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Ttl, Update};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_rdb::payload::field_deadlines;
 
 use super::checkpoint::{FollowScope, ShardPosition, message_of};
 use super::index::{KeyHash, KeyIndex, TrackedChanges, TrackedState};
@@ -15,19 +16,22 @@ use crate::commands::dump::DumpProcedure;
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::commands::reply_format::ReplyFormat;
-use crate::commands::{CommandCall, CommandFlag, find, unsupported};
+use crate::commands::{CommandCall, CommandFlag, find, missing_feature, quoted};
 use crate::execution::cluster::ClusterAccess;
 use crate::resp::reply::RespReply;
 
 /// A key that one of these commands has changed exists afterwards.
-const KEEPING_COMMANDS: [&str; 24] = [
+const KEEPING_COMMANDS: [&str; 27] = [
     "append",
     "decr",
     "decrby",
     "geoadd",
     "hincrby",
     "hmset",
+    "hpersist",
+    "hpexpireat",
     "hset",
+    "hsetex",
     "hsetnx",
     "incr",
     "incrby",
@@ -61,6 +65,9 @@ pub struct FollowBatch {
     pub uncertain: BTreeSet<Bytes>,
     /// The keys of the commands that may fail, although the batch commits.
     pub fallible: BTreeSet<Bytes>,
+    /// For each hash, the earliest expiry time of the fields that the commands need. The hash is
+    /// stale unless the batch commits before it.
+    pub needed_fields: BTreeMap<Bytes, i64>,
     pub changes: TrackedChanges,
     /// The number of commands and snapshot items that are left out on request.
     pub skipped: u64,
@@ -107,8 +114,8 @@ impl BatchPlanner<'_> {
         })?;
         let spec = find(&command.args[0])
             .filter(|spec| is_function || !spec.has(CommandFlag::UsesScriptCache));
-        let spec = spec.ok_or_else(|| match unsupported(&command.args[0]) {
-            Some(error) => message_of(&error),
+        let spec = spec.ok_or_else(|| match missing_feature(&quoted(&command.args[0])) {
+            Some(feature) => format!("Tandem does not have {feature}"),
             None if command.is("eval") || command.is("evalsha") => {
                 "the source replicates scripts instead of their effects; set \
                  lua-replicate-commands to yes"
@@ -142,7 +149,17 @@ impl BatchPlanner<'_> {
                     keys.iter().take(1).for_each(|key| self.mark_stale(key));
                 } else if stores_last {
                     keys.iter().skip(1).for_each(|key| self.mark_stale(key));
+                } else if transfer(&parsed).is_some_and(|(from, _)| self.has_field_deadlines(from))
+                {
+                    // The index cannot list the fields to move their entries.
+                    keys.iter().for_each(|key| self.mark_stale(key));
+                } else if self.plan_fields(spec.name, &parsed) {
+                    self.batch.read_keys.extend(keys.iter().cloned());
+                    self.batch.commands.extend(self.scope.has_key(&keys[0]).then_some(parsed));
                 } else {
+                    if let ([key], "restore") = (&keys[..], spec.name) {
+                        self.track_fields(key, field_deadlines(&call.args[3]));
+                    }
                     self.add_parsed(parsed, &keys, KEEPING_COMMANDS.contains(&spec.name));
                 }
                 Ok(())
@@ -333,7 +350,10 @@ impl BatchPlanner<'_> {
     }
 
     fn state(&self, key: &[u8]) -> TrackedState {
-        let hash = KeyHash::of(key);
+        self.state_of(KeyHash::of(key))
+    }
+
+    pub(super) fn state_of(&self, hash: KeyHash) -> TrackedState {
         self.batch.changes.get(&hash).cloned().unwrap_or_else(|| self.index.state(hash))
     }
 
@@ -348,8 +368,12 @@ impl BatchPlanner<'_> {
     }
 
     fn set(&mut self, key: &[u8], state: TrackedState) {
-        if self.state(key) != state {
-            self.batch.changes.insert(KeyHash::of(key), state);
+        self.set_state(KeyHash::of(key), state);
+    }
+
+    pub(super) fn set_state(&mut self, hash: KeyHash, state: TrackedState) {
+        if self.state_of(hash) != state {
+            self.batch.changes.insert(hash, state);
         }
     }
 }

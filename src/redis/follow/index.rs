@@ -13,7 +13,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 /// The index has hashes, so that its size does not depend on the lengths of the keys.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, Deserialize)]
@@ -80,6 +80,13 @@ pub struct JournalWrite {
 impl KeyHash {
     pub fn of(key: &[u8]) -> KeyHash {
         KeyHash(xxh3_128(key).to_be_bytes())
+    }
+
+    /// The entry of a field of this hash, or without a field, that of all of them.
+    pub fn of_field(self, field: Option<&[u8]>) -> KeyHash {
+        let seed = 1 + u64::from(field.is_some());
+        let name = [&self.0, field.unwrap_or_default()].concat();
+        KeyHash(xxh3_128_with_seed(&name, seed).to_be_bytes())
     }
 }
 

@@ -10,6 +10,7 @@
 mod applier;
 mod batch;
 mod checkpoint;
+mod fields;
 mod index;
 mod limit;
 mod rewrite;

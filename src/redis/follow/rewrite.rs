@@ -9,7 +9,8 @@ use crate::resp::number::integer;
 use crate::resp::parser::Args;
 
 /// Returns none for a command that changes no data. Redis 6.2 replicates relative TTLs, which count
-/// from `received_ms`, as on its own replicas. Expiry times are converted to this machine's clock.
+/// from `received_ms`, as on its own replicas. Expiry times of keys are converted to this
+/// machine's clock.
 pub fn rewrite(args: Args, received_ms: i64, source_ahead_ms: i64) -> Option<Args> {
     let mut name = [0; 9];
     let Some(name) = name.get_mut(..args[0].len()) else { return Some(args) };
@@ -58,14 +59,15 @@ pub fn rewrite(args: Args, received_ms: i64, source_ahead_ms: i64) -> Option<Arg
                 ]
             })
         }
-        // Servers that have TTLs of hash fields replicate `HINCRBYFLOAT` in this form.
-        (b"hsetex", [key, keep, fields, _count, pairs @ ..])
-            if is_keyword(keep, "keepttl") && is_keyword(fields, "fields") =>
-        {
-            Some([&[word("HSET"), key.clone()], pairs].concat())
-        }
-        (b"hsetex", [key, fields, _count, pairs @ ..]) if is_keyword(fields, "fields") => {
-            Some([&[word("HSET"), key.clone()], pairs].concat())
+        (b"hsetex", [_, _, ..]) => {
+            let is_condition =
+                |arg: &Bytes| ["fnx", "fxx", "nx", "xx"].iter().any(|it| is_keyword(arg, it));
+            let fields = args[2..].iter().position(|arg| is_keyword(arg, "fields"));
+            fields.map(|index| {
+                let (options, pairs) = args[2..].split_at(index);
+                let options = options.iter().filter(|arg| !is_condition(arg));
+                args[..2].iter().chain(options).chain(pairs).cloned().collect()
+            })
         }
         (b"xadd" | b"xtrim", [_, _, ..]) => Some(exact_trim(&args)),
         _ => None,
@@ -145,7 +147,7 @@ mod tests {
             ("RESTORE k 3 data ABSTTL", "RESTORE k 1 data REPLACE ABSTTL"),
             ("RESTORE k 2 data", "RESTORE k 5002 data REPLACE ABSTTL"),
             ("RESTORE k 0 data", "RESTORE k 0 data REPLACE ABSTTL"),
-            ("HSETEX k KEEPTTL FIELDS 1 f 1.5", "HSET k f 1.5"),
+            ("HSETEX k FXX KEEPTTL FIELDS 1 nx 1.5", "HSETEX k KEEPTTL FIELDS 1 nx 1.5"),
             ("HSETEX k PXAT 9 FIELDS 1 f v", "HSETEX k PXAT 9 FIELDS 1 f v"),
             ("XADD k MAXLEN = 5 LIMIT 9 1-0 limit 2", "XADD k MAXLEN = 5 1-0 limit 2"),
             ("XTRIM k KEEPREF MINID 3", "XTRIM k MINID 3"),

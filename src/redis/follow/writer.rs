@@ -1,5 +1,6 @@
 //! Commits batches together with the checkpoint, each at most once, and learns every outcome.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use super::batch::{BatchPlanner, FollowBatch};
 use super::checkpoint::{
     CheckpointDetails, FollowCheckpoint, FollowPhase, FollowScope, message_of, swap,
 };
+use super::fields::FIELD_CLOCK_TOLERANCE_MS;
 use super::index::{JournalWrite, KeyHash, KeyIndex, TrackedState};
 use super::limit::{BatchLimit, BatchSize};
 use crate::commands::CommandCall;
@@ -239,7 +241,8 @@ impl CheckpointWriter {
             let size = batch.size;
             let first_probe = batch.commands.len();
             let probes = self.add_probes(&mut batch);
-            let if_successful = self.assume_failures(&mut batch);
+            let mut if_successful = self.assume_failures(&mut batch);
+            let needed_fields = std::mem::take(&mut batch.needed_fields);
             let element_bytes_max =
                 self.session().engine().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
             let mut journal =
@@ -306,6 +309,11 @@ impl CheckpointWriter {
             self.index.on_committed(journal, next.sequence);
             // The caller marks the keys of failed commands in the write that has these corrections.
             if !replies.is_empty() {
+                let limit_ms = wall_ms() + FIELD_CLOCK_TOLERANCE_MS;
+                let late =
+                    needed_fields.iter().filter(|(_, deadline_ms)| **deadline_ms <= limit_ms);
+                let late = BTreeSet::from_iter(late.map(|(key, _)| KeyHash::of(key)));
+                if_successful.retain(|(key, _)| !late.contains(key));
                 if_successful.into_iter().for_each(|(key, state)| self.index.correct(key, state));
             }
             for (probe, reply) in probes.into_iter().zip(replies.iter().skip(first_probe)) {

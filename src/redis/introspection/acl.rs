@@ -31,12 +31,7 @@ pub fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> 
             Ok(RespReply::bulks(users.iter().map(|user| describe(server, user).into())))
         }
         ("help", []) => Ok(RespReply::help(&HELP)),
-        (name @ ("setuser" | "deluser" | "load" | "save"), _) => Err(RespReply::error(format!(
-            "ERR ACL {} is not supported: edit the file of --resp-users, and [access] in \
-             cluster.toml; both are reloaded automatically",
-            name.to_uppercase()
-        ))),
-        _ => Err(unknown_subcommand("acl", &args[0], &["whoami", "users", "list", "help"])),
+        _ => Err(unknown_subcommand("acl", &args[0], &["whoami", "users", "list"])),
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tandem_protocol::collections::glob;
 
 use crate::commands::{
-    COMMANDS, CommandFlag, CommandSpec, KeySpec, category_of, find, is_keyword, quoted,
+    COMMANDS, CommandFlag, CommandSpec, KeySpec, category_of, find, help, is_keyword, quoted,
     syntax_error, unknown_subcommand, wrong_arity,
 };
 use crate::resp::reply::RespReply;
@@ -21,6 +21,7 @@ pub fn run(args: &[Bytes]) -> Result<RespReply, RespReply> {
     Ok(match (name.as_str(), args) {
         ("count", []) => RespReply::Integer(COMMANDS.len() as i64),
         ("docs", _) => RespReply::Map(Vec::new()),
+        ("help", []) => help("COMMAND"),
         ("list", filter) => RespReply::array(list(filter)?.map(|it| RespReply::bulk(it.name))),
         ("info", []) => RespReply::array(COMMANDS.iter().map(describe)),
         ("info", names) if names.len() > NAMES_MAX => {

@@ -1,57 +1,27 @@
 //! `CONFIG GET`, `SET` and `RESETSTAT`.
 //!
-//! A parameter that only tunes Redis's internals is remembered and has no effect. A parameter that
-//! changes behaviour can only be set to the value that describes Tandem.
+//! A parameter that is safe to ignore is remembered (`parameters.rs`). One that would promise
+//! something false accepts only the value that describes Tandem.
 
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tandem_protocol::collections::glob;
-use tandem_protocol::settings::ConfigParameters;
+use tandem_protocol::settings::{ConfigParameters, EvictionPolicy};
 
-use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
+use super::parameters::{self, bytes_of, former_name, number};
+use crate::commands::{help, is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::pubsub::NotificationClasses;
-use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 use crate::state::parameters::{
-    KEEPALIVE, NOTIFICATIONS, SLOWLOG_LENGTH, SLOWLOG_LENGTH_MAX, SLOWLOG_THRESHOLD, TRACKED_KEYS,
+    IDLE_TIMEOUT, KEEPALIVE, NOTIFICATIONS, SLOWLOG_LENGTH, SLOWLOG_LENGTH_MAX, SLOWLOG_THRESHOLD,
+    TRACKED_KEYS,
 };
 use crate::state::stats::SidecarCounters;
 use crate::state::{RespServer, cluster_usage};
 
-const FIXED: &[(&str, &str)] = &[
-    ("appendonly", "yes"),
-    ("cluster-enabled", "no"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("save", ""),
-    ("timeout", "0"),
-];
-
-/// Parameters without an effect, and their defaults: a number, or `yes` or `no`.
-const TUNING: &[(&str, &str)] = &[
-    ("activedefrag", "no"),
-    ("activerehashing", "yes"),
-    ("busy-reply-threshold", "5000"),
-    ("hash-max-listpack-entries", "128"),
-    ("hash-max-listpack-value", "64"),
-    ("hz", "10"),
-    ("lazyfree-lazy-eviction", "yes"),
-    ("lazyfree-lazy-expire", "yes"),
-    ("lazyfree-lazy-server-del", "yes"),
-    ("lazyfree-lazy-user-del", "yes"),
-    ("lazyfree-lazy-user-flush", "yes"),
-    ("list-compress-depth", "0"),
-    ("list-max-listpack-size", "-2"),
-    ("lua-time-limit", "5000"),
-    ("set-max-intset-entries", "512"),
-    ("set-max-listpack-entries", "128"),
-    ("set-max-listpack-value", "64"),
-    ("stream-node-max-bytes", "4096"),
-    ("stream-node-max-entries", "100"),
-    ("zset-max-listpack-entries", "128"),
-    ("zset-max-listpack-value", "64"),
-];
+const FIXED: &[(&str, &str)] =
+    &[("cluster-enabled", "no"), ("maxmemory", "0"), ("min-replicas-to-write", "0")];
 
 /// The limit of Linux.
 const KEEPALIVE_SECONDS_MAX: i64 = 32_767;
@@ -71,13 +41,14 @@ pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespR
         }
         [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => {
             set(server, pairs).await?;
-            server.call_all(|it| it.pubsub.limit_tracked_keys()).await;
+            server.call_all(|it| it.on_parameters_changed()).await;
             Ok(RespReply::OK)
         }
         [arg] if is_keyword(arg, "resetstat") => {
             server.call_all(|it| *it.counters() = SidecarCounters::default()).await;
             Ok(RespReply::OK)
         }
+        [arg] if is_keyword(arg, "help") => Ok(help("CONFIG")),
         [arg] if is_keyword(arg, "rewrite") => {
             Err(RespReply::error("ERR The server is running without a config file"))
         }
@@ -90,27 +61,38 @@ fn parameters(server: &RespServer) -> ConfigParameters {
     let slowlog = &server.user.slowlog;
     let mut all = ConfigParameters::new();
     let mut add = |name: &str, value: &dyn ToString| {
-        // Redis still knows the names from before version 7.
-        if !name.starts_with("set-") {
-            all.insert(name.replace("listpack", "ziplist"), value.to_string());
-        }
+        all.insert(former_name(name), value.to_string());
         all.insert(name.to_owned(), value.to_string());
     };
-    for (name, default) in FIXED.iter().chain(TUNING) {
-        add(name, &assigned.values.get(*name).map_or(*default, String::as_str));
+    let ignored = parameters::all().map(|parameter| (parameter.name, parameter.default));
+    for (name, default) in FIXED.iter().copied().chain(ignored) {
+        add(name, &assigned.values.get(name).map_or(default, String::as_str));
     }
+    add("maxmemory-policy", &memory_policy(server, 0));
     add("databases", &server.cluster.user().database_count());
     if let Some(options) = &*server.cluster.user().namespace.read() {
         add("maxmemory", &options.bytes_max.unwrap_or(0));
     }
     add("maxclients", &server.cluster.options.clients_max);
     add("proto-max-bulk-len", &server.cluster.value_bytes_max());
-    add(KEEPALIVE, &server.shared.keepalive_seconds.load(Relaxed));
+    let keepalive = server.shared.keepalive_seconds.load(Relaxed).to_string();
+    add(KEEPALIVE, assigned.values.get(KEEPALIVE).unwrap_or(&keepalive));
+    add(IDLE_TIMEOUT, &server.user.idle_timeout_seconds.load(Relaxed));
     add(NOTIFICATIONS, &*server.user.pubsub.notification_classes.lock());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold.load(Relaxed));
     add(SLOWLOG_LENGTH, &slowlog.length_max());
     add(TRACKED_KEYS, &server.user.pubsub.tracked_keys_max.load(Relaxed));
     all
+}
+
+/// Redis's name for the eviction in a database. A cache of the shared keyspace may be only a part.
+pub(super) fn memory_policy(server: &RespServer, database: u8) -> &'static str {
+    let namespace = server.cluster.user().namespace.read();
+    match namespace.as_ref().and_then(|options| options.policy_of(database)) {
+        Some(EvictionPolicy::Expiry) => "volatile-ttl",
+        Some(policy) => policy.name(),
+        None => "noeviction",
+    }
 }
 
 /// Applies all assignments or none.
@@ -140,46 +122,40 @@ fn validate(
         let message = format!("ERR CONFIG SET failed (possibly related to argument '{name}')");
         RespReply::error(format!("{message} - {cause}"))
     };
-    let number = |min: i64, max: i64| match integer(value) {
-        Some(number) if (min..=max).contains(&number) => Ok(number.to_string()),
-        Some(_) => Err(refuse(&format!("argument must be between {min} and {max} inclusive"))),
-        None => Err(refuse("argument couldn't be parsed into an integer")),
-    };
     let Some(current) = current.get(&name) else {
-        return Err(refuse("Tandem does not have this parameter"));
+        return Err(RespReply::error(format!(
+            "ERR Unknown option or number of arguments for CONFIG SET - '{name}'"
+        )));
     };
-    if let Some((name, default)) =
-        TUNING.iter().find(|it| it.0 == name.replace("ziplist", "listpack"))
+    if let Some(ignored) =
+        parameters::all().find(|it| it.name == name || former_name(it.name) == name)
     {
-        let value = match integer(default.as_bytes()) {
-            Some(default) => number(if default < 0 { i64::MIN } else { 0 }, i64::MAX)?,
-            None if is_keyword(value, "yes") || is_keyword(value, "no") => {
-                quoted(value).to_lowercase()
-            }
-            None => return Err(refuse("argument must be 'yes' or 'no'")),
-        };
-        return Ok(Some(((*name).to_owned(), value)));
+        let value = ignored.parse(value).map_err(|cause| refuse(&cause))?;
+        return Ok(Some((ignored.name.to_owned(), value)));
     }
-    let is_namespace = server.cluster.user().namespace.read().is_some();
+    let user = server.cluster.user();
+    let is_namespace = user.namespace.read().is_some();
+    let has_policy = |database| is_keyword(value, memory_policy(server, database));
     let value = match name.as_str() {
-        // All users share the listener.
-        KEEPALIVE if !server.shared.options.has_users && !is_namespace => {
-            number(0, KEEPALIVE_SECONDS_MAX)
-        }
-        SLOWLOG_THRESHOLD => number(-1, i64::MAX),
-        SLOWLOG_LENGTH => number(0, SLOWLOG_LENGTH_MAX as i64),
-        TRACKED_KEYS => number(0, i64::MAX),
+        KEEPALIVE => number(value, 0, KEEPALIVE_SECONDS_MAX),
+        IDLE_TIMEOUT => number(value, 0, i32::MAX.into()),
+        SLOWLOG_THRESHOLD => number(value, -1, i64::MAX),
+        SLOWLOG_LENGTH => number(value, 0, SLOWLOG_LENGTH_MAX as i64),
+        TRACKED_KEYS => number(value, 0, i64::MAX),
         NOTIFICATIONS => NotificationClasses::parse(value)
             .map(|classes| classes.to_string())
-            .ok_or_else(|| refuse("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),
-        "maxmemory" | "maxmemory-policy" if is_namespace && !is_keyword(value, current) => {
-            Err(refuse("use `tandem namespace set` with --size and --cache-databases"))
-        }
-        "maxmemory" | "maxmemory-policy" if !is_keyword(value, current) => {
-            Err(refuse("the servers limit the space; to evict keys, add [[cache]] to cluster.toml"))
-        }
+            .ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into()),
+        "maxmemory-policy" if (0..user.database_count()).any(has_policy) => return Ok(None),
         _ if is_keyword(value, current) => return Ok(None),
-        _ => Err(refuse(&format!("Tandem supports only the value '{current}'"))),
-    }?;
-    Ok(Some((name, value)))
+        _ if bytes_of(value).is_some_and(|bytes| bytes.to_string() == *current) => return Ok(None),
+        "maxmemory" | "maxmemory-policy" if is_namespace => {
+            Err("use `tandem namespace set` with --size, --cache-databases and --cache-policy"
+                .into())
+        }
+        "maxmemory" | "maxmemory-policy" => {
+            Err("the servers limit the space; to evict keys, add [[cache]] to cluster.toml".into())
+        }
+        _ => Err(format!("Tandem supports only the value '{current}'")),
+    };
+    Ok(Some((name.clone(), value.map_err(|cause| refuse(&cause))?)))
 }

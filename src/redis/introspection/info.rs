@@ -7,11 +7,13 @@ use bytes::Bytes;
 use tandem_os::clock;
 
 use super::REDIS_VERSION;
+use super::config::memory_policy;
 use super::monitor::SidecarClientCounts;
 use crate::commands::is_keyword;
 use crate::commands::subscribers::SubscriptionKind;
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
+use crate::state::clients::ClientActivity;
 use crate::state::cluster_usage::{self, ClusterTotals, ClusterUsage};
 use crate::state::stats::SidecarCounters;
 
@@ -54,12 +56,19 @@ pub async fn run(server: &RespServer, wanted: &[Bytes]) -> RespReply {
         true => cluster_usage::current(server).await,
         false => ClusterUsage::default(),
     };
-    let (clients, counters) = tokio::join!(
+    let (clients, activity, counters) = tokio::join!(
         server.call_all(|server| server.client_counts()),
+        server.call_all(|server| {
+            let clients = server.registry.all();
+            let each = clients.iter().map(|client| ActivityTotals::of(client.activity.get()));
+            each.fold(ActivityTotals::default(), ActivityTotals::plus)
+        }),
         server.call_all(|server| server.counters().clone())
     );
     let (clients, counters) = (clients.into_iter().sum(), counters.into_iter().sum());
-    let mut info = InfoWriter { server, usage, clients, counters: &counters, text: String::new() };
+    let activity = activity.into_iter().fold(ActivityTotals::default(), ActivityTotals::plus);
+    let mut info =
+        InfoWriter { server, usage, clients, activity, counters: &counters, text: String::new() };
     for section in sections {
         let separator = if info.text.is_empty() { "" } else { "\r\n" };
         info.text += &format!("{separator}# {}\r\n", section.title);
@@ -68,10 +77,65 @@ pub async fn run(server: &RespServer, wanted: &[Bytes]) -> RespReply {
     RespReply::Verbatim { format: *b"txt", text: info.text.into() }
 }
 
+/// `MEMORY STATS`, with the figures of `INFO`.
+pub async fn memory_stats(server: &RespServer) -> RespReply {
+    let ClusterUsage { keys, totals } = cluster_usage::current(server).await;
+    let keys: u64 = keys.iter().sum();
+    let integer = |number: u64| RespReply::Integer(number.try_into().unwrap_or(i64::MAX));
+    RespReply::fields([
+        ("peak.allocated", integer(totals.peak_bytes)),
+        ("total.allocated", integer(totals.bytes)),
+        ("startup.allocated", integer(0)),
+        ("replication.backlog", integer(0)),
+        ("overhead.total", integer(0)),
+        ("keys.count", integer(keys)),
+        ("keys.bytes-per-key", integer(totals.bytes.checked_div(keys).unwrap_or(0))),
+        ("dataset.bytes", integer(totals.bytes)),
+        ("dataset.percentage", RespReply::Double(100.0)),
+        ("peak.percentage", RespReply::Double(percentage_of_peak(totals))),
+        ("fragmentation", RespReply::Double(1.0)),
+        ("fragmentation.bytes", integer(0)),
+    ])
+}
+
+fn percentage_of_peak(totals: ClusterTotals) -> f64 {
+    100.0 * totals.bytes as f64 / totals.peak_bytes.max(1) as f64
+}
+
+/// The state of all connections when they last waited for their clients.
+#[derive(Clone, Copy, Default)]
+struct ActivityTotals {
+    watched_keys: usize,
+    input_bytes_max: usize,
+    output_bytes_max: usize,
+    buffered_bytes: usize,
+}
+
+impl ActivityTotals {
+    fn of(ClientActivity { watched_keys, input_bytes, output_bytes, .. }: ClientActivity) -> Self {
+        ActivityTotals {
+            watched_keys,
+            input_bytes_max: input_bytes,
+            output_bytes_max: output_bytes,
+            buffered_bytes: input_bytes + output_bytes,
+        }
+    }
+
+    fn plus(self, other: ActivityTotals) -> ActivityTotals {
+        ActivityTotals {
+            watched_keys: self.watched_keys + other.watched_keys,
+            input_bytes_max: self.input_bytes_max.max(other.input_bytes_max),
+            output_bytes_max: self.output_bytes_max.max(other.output_bytes_max),
+            buffered_bytes: self.buffered_bytes + other.buffered_bytes,
+        }
+    }
+}
+
 struct InfoWriter<'a> {
     server: &'a RespServer,
     usage: ClusterUsage,
     clients: SidecarClientCounts,
+    activity: ActivityTotals,
     counters: &'a SidecarCounters,
     text: String,
 }
@@ -101,10 +165,15 @@ fn server(info: &mut InfoWriter) {
     let uptime = clock::now().since(info.server.shared.since).as_millis() / 1_000;
     info.field("redis_version", REDIS_VERSION);
     info.field("redis_mode", "standalone");
+    info.field("server_name", "tandem");
+    info.field("server_mode", "standalone");
     info.field("tandem_version", env!("CARGO_PKG_VERSION"));
     info.field("os", format_args!("Linux {}", std::env::consts::ARCH));
     info.field("arch_bits", usize::BITS);
+    info.field("multiplexing_api", "epoll");
     info.field("process_id", std::process::id());
+    let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some();
+    info.field("process_supervised", if is_supervised { "systemd" } else { "no" });
     info.field("run_id", format_args!("{:040x}", info.server.shared.run_id));
     info.field("tcp_port", info.server.shared.port.load(Relaxed));
     info.field("default_database", info.server.cluster.options.database);
@@ -115,6 +184,8 @@ fn server(info: &mut InfoWriter) {
     info.field("server_time_usec", clock::wall_clock().unix_timestamp_nanos() / 1_000);
     info.field("uptime_in_seconds", uptime);
     info.field("uptime_in_days", uptime / 86_400);
+    info.field("config_file", "");
+    info.field("io_threads_active", u8::from(info.server.cluster.options.threads.get() > 1));
 }
 
 fn clients(info: &mut InfoWriter) {
@@ -126,10 +197,15 @@ fn clients(info: &mut InfoWriter) {
     info.field("watching_clients", clients.watching);
     info.field("total_blocking_keys", info.server.cluster.blocked.key_count());
     info.field("tracking_clients", clients.tracking);
-    info.zeros(&["cluster_connections"]);
+    info.field("total_watched_keys", info.activity.watched_keys);
+    info.field("client_recent_max_input_buffer", info.activity.input_bytes_max);
+    info.field("client_recent_max_output_buffer", info.activity.output_bytes_max);
+    info.field("paused_reason", "none");
+    info.field("paused_actions", "none");
+    info.zeros(&["paused_timeout_milliseconds", "cluster_connections"]);
 }
 
-/// A field of `/proc/self/status`, in bytes.
+/// A field of `/proc/self/status` or `/proc/meminfo`, in bytes.
 fn status_bytes(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|it| it.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|it| it << 10)
@@ -141,28 +217,58 @@ fn memory(info: &mut InfoWriter) {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     info.bytes("used_memory_rss", status_bytes(&status, "VmRSS:").unwrap_or(0));
     info.bytes("used_memory_peak", peak_bytes);
+    let percentage = percentage_of_peak(info.usage.totals);
+    info.field("used_memory_peak_perc", format_args!("{percentage:.2}%"));
+    info.zeros(&["used_memory_overhead", "used_memory_startup"]);
     info.field("used_memory_dataset", bytes);
+    info.field("used_memory_dataset_perc", "100.00%");
+    // Monitors compare it with `used_memory`, which is on the servers and can exceed this machine.
+    let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let machine_bytes = status_bytes(&machine, "MemTotal:").unwrap_or(0);
+    info.bytes("total_system_memory", machine_bytes.max(bytes_max).max(bytes));
+    // Scripts run in the servers' executors.
+    info.bytes("used_memory_lua", 0);
+    info.bytes("used_memory_scripts", 0);
     info.bytes("maxmemory", bytes_max);
-    // Job queues check this. It holds for every key outside the caches.
-    info.field("maxmemory_policy", "noeviction");
+    info.field("maxmemory_policy", memory_policy(info.server, 0));
     info.field("mem_fragmentation_ratio", "1.00");
-    info.zeros(&["lazyfree_pending_objects"]);
+    info.field("mem_clients_normal", info.activity.buffered_bytes);
+    info.field("mem_allocator", "mimalloc");
+    info.zeros(&["mem_fragmentation_bytes", "mem_not_counted_for_evict", "mem_clients_slaves"]);
+    info.zeros(&["mem_replication_backlog", "mem_aof_buffer", "active_defrag_running"]);
+    info.zeros(&["lazyfree_pending_objects", "lazyfreed_objects"]);
 }
 
+/// Every acknowledged write is saved.
 fn persistence(info: &mut InfoWriter) {
-    info.zeros(&["loading", "async_loading", "rdb_bgsave_in_progress"]);
+    info.zeros(&["loading", "async_loading", "rdb_changes_since_last_save"]);
+    info.zeros(&["rdb_bgsave_in_progress", "rdb_saves"]);
+    info.field("rdb_last_save_time", clock::wall_clock().unix_timestamp());
     info.field("aof_enabled", 1);
-    info.zeros(&["aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
+    info.zeros(&["aof_rewrite_in_progress", "aof_rewrite_scheduled", "aof_rewrites"]);
+    for name in ["rdb_last_bgsave_status", "aof_last_bgrewrite_status", "aof_last_write_status"] {
+        info.field(name, "ok");
+    }
+    for duration in
+        ["rdb_last_bgsave", "rdb_current_bgsave", "aof_last_rewrite", "aof_current_rewrite"]
+    {
+        info.field(format_args!("{duration}_time_sec"), -1);
+    }
 }
 
 fn stats(info: &mut InfoWriter) {
     let counters = info.counters;
-    let rate = info.server.user.command_rate.lock().measure(clock::now(), counters.commands);
+    let counts = [counters.commands, counters.input_bytes, counters.output_bytes];
+    let [rate, input_rate, output_rate] = std::array::from_fn(|index| {
+        info.server.user.rates.lock()[index].measure(clock::now(), counts[index])
+    });
     info.field("total_connections_received", counters.connections);
     info.field("total_commands_processed", counters.commands);
     info.field("instantaneous_ops_per_sec", rate);
     info.field("total_net_input_bytes", counters.input_bytes);
     info.field("total_net_output_bytes", counters.output_bytes);
+    info.field("instantaneous_input_kbps", format_args!("{:.2}", input_rate as f64 / 1_024.0));
+    info.field("instantaneous_output_kbps", format_args!("{:.2}", output_rate as f64 / 1_024.0));
     info.field("rejected_connections", counters.rejected_connections);
     info.field("expired_keys", info.usage.totals.expired_keys);
     info.field("evicted_keys", info.usage.totals.evicted_keys);
@@ -173,20 +279,33 @@ fn stats(info: &mut InfoWriter) {
     info.field("keyspace_hits", counters.hits);
     info.field("keyspace_misses", counters.misses);
     info.field("total_error_replies", counters.error_replies);
+    let errors = |code: &str| counters.errors.get(code).copied().unwrap_or(0);
+    info.field("acl_access_denied_auth", errors("WRONGPASS"));
+    info.field("acl_access_denied_key", errors("NOPERM"));
+    info.zeros(&["sync_full", "sync_partial_ok", "sync_partial_err", "evicted_clients"]);
+    info.zeros(&["latest_fork_usec", "total_forks", "migrate_cached_sockets"]);
     info.field("two_phase_commits", counters.two_phase_commits);
 }
 
 fn replication(info: &mut InfoWriter) {
     info.field("role", "master");
     info.zeros(&["connected_slaves", "master_repl_offset"]);
+    info.field("master_failover_state", "no-failover");
+    info.field("master_replid", format_args!("{:040x}", info.server.shared.run_id));
+    info.field("master_replid2", format_args!("{:040x}", 0));
+    info.field("second_repl_offset", -1);
+    info.zeros(&["repl_backlog_active", "repl_backlog_size", "repl_backlog_first_byte_offset"]);
+    info.zeros(&["repl_backlog_histlen"]);
 }
 
 fn cpu(info: &mut InfoWriter) {
-    // The fields 14 and 15 of proc_pid_stat(5) are hundredths of a second. The second field is
+    // The fields 14 to 17 of proc_pid_stat(5) are hundredths of a second. The second field is
     // the program's name in parentheses, which may contain spaces.
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
-    for (name, ticks) in ["used_cpu_user", "used_cpu_sys"].into_iter().zip(fields) {
+    let names =
+        ["used_cpu_user", "used_cpu_sys", "used_cpu_user_children", "used_cpu_sys_children"];
+    for (name, ticks) in names.into_iter().zip(fields) {
         info.field(name, format_args!("{:.6}", ticks.parse().unwrap_or(0.0) / 100.0));
     }
 }

@@ -127,7 +127,7 @@ impl RequestParser {
                 return Err(protocol_error("invalid bulk length"));
             };
             self.check_length(length, begin)?;
-            if length > self.limits.arg_bytes_max {
+            if length > self.limits.arg_bytes_max && !self.is_payload(begin + length) {
                 self.is_too_long = true;
                 self.skip_bytes = length + 2;
                 self.at = begin;
@@ -160,6 +160,14 @@ impl RequestParser {
     #[must_use]
     pub fn buffered_bytes(&self) -> usize {
         self.received.len() + ARG_OVERHEAD_BYTES * self.args.len()
+    }
+
+    /// Whether the next argument, which ends at `end`, is the payload of a `RESTORE` that fits. A
+    /// payload has a whole collection, and only its elements are values.
+    fn is_payload(&self, end: usize) -> bool {
+        matches!(self.args[..], [(begin, length), _, _]
+            if self.received[begin..begin + length].eq_ignore_ascii_case(b"restore"))
+            && end <= self.limits.command_bytes_max
     }
 
     /// Checks the limits for an argument of `length` bytes at offset `begin`.

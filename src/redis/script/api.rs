@@ -21,7 +21,7 @@ const CONSTANTS: &[(&str, i64)] = &[
     ("REPL_SLAVE", 2),
     ("REPL_REPLICA", 2),
     ("REPL_ALL", 3),
-    ("REDIS_VERSION_NUM", 0x07_02_00),
+    ("REDIS_VERSION_NUM", 0x07_04_00),
 ];
 
 /// Bytes that are hashed between two checks of the budget.
@@ -51,7 +51,7 @@ pub fn define(redis: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::R
     for (name, value) in CONSTANTS {
         redis.table.raw_set(*name, *value)?;
     }
-    redis.table.raw_set("REDIS_VERSION", "7.2.0")?;
+    redis.table.raw_set("REDIS_VERSION", "7.4.0")?;
     redis.table.raw_set("SERVER_NAME", "tandem")?;
     private.define("clock", |_| Ok(clock::thread_time().as_secs_f64()))
 }

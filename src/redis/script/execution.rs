@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tandem_protocol::message::{Action, Step, StepAction, Ttl};
 
 use super::math::ScriptRandom;
 use crate::commands::databases::{
@@ -13,7 +14,7 @@ use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::compile::{CompiledScript, DeclaredWriteMode};
 use crate::commands::time::{time_reply, wall_micros};
 use crate::commands::transactional::{Abort, Evaluation, ReplyUse, SidecarQuery};
-use crate::commands::{CommandFlag, CommandSpec, find, unsupported};
+use crate::commands::{CommandFlag, CommandSpec, advice, find};
 use crate::resp::reply::{RespReply, RespVersion};
 
 pub struct ScriptState {
@@ -95,9 +96,11 @@ impl ScriptState {
 
     fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
         let Some(command) = find(&args[0]) else {
-            // The reply to a command of an unsupported data type names the cause.
-            let unknown = || RespReply::error("ERR Unknown command called from script");
-            return Err(unsupported(&args[0]).unwrap_or_else(unknown));
+            let advice = advice(&String::from_utf8_lossy(&args[0]));
+            let advice = advice.map(|advice| format!(" {advice}")).unwrap_or_default();
+            return Err(RespReply::error(format!(
+                "ERR Unknown command called from script{advice}"
+            )));
         };
         if command.check_arity(args).is_err() {
             return Err(RespReply::error("ERR Wrong number of args calling command from script"));
@@ -133,8 +136,19 @@ fn adds_no_data(spec: &CommandSpec, parsed: &ParsedCommand) -> bool {
         ParsedCommand::Atomic(_) => {
             spec.has(CommandFlag::RemovesElements) || spec.has(CommandFlag::MovesElements)
         }
-        _ => !parsed.steps().any(|step| step.stores()),
+        _ => parsed.steps().all(|step| !step.stores() || stores_token(&step)),
     }
+}
+
+/// Whether a step stores a lock's token or a timestamp, with a TTL, as BullMQ's workers do.
+fn stores_token(step: &Step) -> bool {
+    const TOKEN_BYTES_MAX: usize = 64;
+    let (StepAction::Update { update, operand } | StepAction::UpdateString { update, operand }) =
+        &step.action
+    else {
+        return false;
+    };
+    matches!(update.action, Action::Put(Ttl::Milliseconds(_))) && operand.len() <= TOKEN_BYTES_MAX
 }
 
 fn not_allowed() -> RespReply {

@@ -7,6 +7,9 @@ use tokio::net::TcpListener;
 
 use super::socket_file::SocketFile;
 
+/// Redis's default for the connections that wait to be accepted.
+const BACKLOG: i32 = 511;
+
 /// The address to listen on.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum ListenAddress {
@@ -30,7 +33,9 @@ impl ListeningSocket {
     pub async fn open(listen: &ListenAddress) -> io::Result<ListeningSocket> {
         match listen {
             ListenAddress::Tcp(address) => {
-                Ok(ListeningSocket::Tcp(TcpListener::bind(address).await?))
+                let listener = TcpListener::bind(address).await?;
+                rustix::net::listen(&listener, BACKLOG)?;
+                Ok(ListeningSocket::Tcp(listener))
             }
             ListenAddress::Unix(path) => Ok(ListeningSocket::Unix(SocketFile::bind(path).await?)),
         }

@@ -15,7 +15,7 @@ use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, NamespaceSize, Overview};
-use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
+use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
@@ -62,6 +62,8 @@ pub struct ClusterTotals {
     pub bytes_max: u64,
     pub expired_keys: u64,
     pub evicted_keys: u64,
+    /// Some server has no disk.
+    pub is_in_memory: bool,
 }
 
 #[derive(Default)]
@@ -107,6 +109,14 @@ pub async fn current(server: &RespServer) -> ClusterUsage {
         };
     }
     usage
+}
+
+/// A library may ask this after each write, so keys are counted only for the first answer.
+pub async fn is_in_memory(server: &RespServer) -> bool {
+    match server.usage.totals_valid_until.get() {
+        Some(_) => server.usage.usage.borrow().totals.is_in_memory,
+        None => current(server).await.totals.is_in_memory,
+    }
 }
 
 /// The number of writes of all threads.
@@ -206,6 +216,7 @@ async fn refresh_totals(server: &RespServer) {
             bytes_max: free_bytes(&overview).map_or(0, |free| bytes.saturating_add(free).max(1)),
             evicted_keys: overview.evicted_keys.saturating_sub(others.evicted),
             expired_keys: expired_keys.saturating_sub(others.expired),
+            is_in_memory: overview.spaces.iter().any(|(_, space)| space.of == Resource::Memory),
         };
         cache.usage.borrow_mut().totals = totals;
     }

@@ -32,6 +32,10 @@ impl Monitors {
         self.is_active.store(true, Relaxed);
     }
 
+    pub fn has(&self, queue: &Arc<PushQueue>) -> bool {
+        self.queues.lock().iter().any(|other| Arc::ptr_eq(other, queue))
+    }
+
     pub fn remove(&self, queue: &Arc<PushQueue>) {
         self.queues.lock().retain(|other| !Arc::ptr_eq(other, queue));
     }

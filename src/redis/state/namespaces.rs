@@ -303,7 +303,7 @@ async fn refresh(shared: &SharedSidecar, table: &NamespaceTable, client: &Client
             continue;
         };
         let (retired, ended) = table.update(&asked, version, &namespaces);
-        shared.call_everywhere(|server| server.pubsub.limit_tracked_keys()).await;
+        shared.call_everywhere(|server| server.on_parameters_changed()).await;
         if retired.is_empty() {
             continue;
         }

@@ -13,6 +13,7 @@ use super::users::SharedUser;
 use crate::pubsub::NotificationClasses;
 use crate::resp::reply::RespReply;
 
+pub const IDLE_TIMEOUT: &str = "timeout";
 pub const KEEPALIVE: &str = "tcp-keepalive";
 pub const NOTIFICATIONS: &str = "notify-keyspace-events";
 pub const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
@@ -61,6 +62,7 @@ impl SharedUser {
                 let classes = NotificationClasses::parse(value.as_bytes())?;
                 *self.pubsub.notification_classes.lock() = classes;
             }
+            IDLE_TIMEOUT => self.idle_timeout_seconds.store(value.parse().ok()?, Relaxed),
             SLOWLOG_THRESHOLD => self.slowlog.threshold.store(value.parse().ok()?, Relaxed),
             SLOWLOG_LENGTH => {
                 self.slowlog.set_length_max(SLOWLOG_LENGTH_MAX.min(value.parse().ok()?));
@@ -73,6 +75,13 @@ impl SharedUser {
 }
 
 impl RespServer {
+    pub(crate) fn on_parameters_changed(&self) {
+        self.pubsub.limit_tracked_keys();
+        if self.user.idle_timeout_seconds.load(Relaxed) > 0 {
+            self.registry.all().iter().for_each(|client| client.reader.wake());
+        }
+    }
+
     /// Sets valid parameters. `is_repetition` means that this sidecar has these values already.
     ///
     /// # Errors
@@ -83,7 +92,10 @@ impl RespServer {
         is_repetition: bool,
     ) -> Result<(), RespReply> {
         let Keyspace::Namespace(prefix) = self.user.keyspace() else {
-            if let Some(seconds) = parameters.remove(KEEPALIVE).and_then(|it| it.parse().ok()) {
+            // All users share the listener, so only a sole user can change its keepalive.
+            if !self.shared.options.has_users
+                && let Some(seconds) = parameters.remove(KEEPALIVE).and_then(|it| it.parse().ok())
+            {
                 self.shared.keepalive_seconds.store(seconds, Relaxed);
             }
             self.user.assign(parameters, 0);

@@ -156,21 +156,21 @@ impl SidecarStats {
     }
 }
 
-/// The commands per second of all threads.
+/// The increase per second of a counter of all threads.
 #[derive(Default)]
-pub struct CommandRate {
-    /// When the rate was last measured, and the number of commands then.
+pub struct CounterRate {
+    /// When the rate was last measured, and the count then.
     sample: Option<(Time, u64)>,
     rate: u64,
 }
 
-impl CommandRate {
-    /// The average since an earlier call, given the number of commands so far.
-    pub fn measure(&mut self, now: Time, commands: u64) -> u64 {
-        let (since, before) = *self.sample.get_or_insert((now, commands));
+impl CounterRate {
+    /// The average since an earlier call, given the count so far.
+    pub fn measure(&mut self, now: Time, count: u64) -> u64 {
+        let (since, before) = *self.sample.get_or_insert((now, count));
         if now.since(since) >= RATE_INTERVAL {
-            self.rate = commands.saturating_sub(before) * 1_000 / now.since(since).as_millis();
-            self.sample = Some((now, commands));
+            self.rate = count.saturating_sub(before) * 1_000 / now.since(since).as_millis();
+            self.sample = Some((now, count));
         }
         self.rate
     }

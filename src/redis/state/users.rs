@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -27,7 +27,7 @@ use super::monitors::Monitors;
 use super::parameters::AssignedParameters;
 use super::shared::{SharedSidecar, SnapshotSource};
 use super::slowlog::Slowlog;
-use super::stats::CommandRate;
+use super::stats::CounterRate;
 use crate::commands::user::UserState;
 use crate::execution::cluster::SharedExecution;
 use crate::memory::BufferBudget;
@@ -73,7 +73,10 @@ pub struct SharedUser {
     pub parameters: Mutex<AssignedParameters>,
     /// Held while the metaserver stores parameters.
     pub configuring: tokio::sync::Mutex<()>,
-    pub command_rate: Mutex<CommandRate>,
+    /// Of the commands, the received bytes and the sent bytes.
+    pub rates: Mutex<[CounterRate; 3]>,
+    /// 0 keeps idle connections forever.
+    pub idle_timeout_seconds: AtomicU32,
     /// Commands wait while the first report asks for the user's permissions.
     pub is_starting: AtomicBool,
     /// The console is open, so the keys of commands are counted.
@@ -113,7 +116,8 @@ impl SharedUser {
             monitors: Monitors::default(),
             parameters: Mutex::default(),
             configuring: tokio::sync::Mutex::default(),
-            command_rate: Mutex::default(),
+            rates: Mutex::default(),
+            idle_timeout_seconds: AtomicU32::new(0),
             is_starting: AtomicBool::new(false),
             is_profiled: AtomicBool::new(false),
             phase: Mutex::new(UserPhase::Starting),

@@ -25,6 +25,7 @@ use super::slice_scheduler::SliceScheduler;
 use crate::copy_progress::ReceivedChunks;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
+use crate::recent_uses::RecentUses;
 use crate::space_claims::{RecentWrites, SpaceClaims};
 use crate::stats::{IntegrityCounters, TransactionCounters};
 
@@ -65,8 +66,11 @@ pub struct KeyValueRules {
     pub key_rules: KeyRules,
     pub caches: CacheRules,
     pub deleted_namespaces: BTreeSet<NamespacePrefix>,
+    pub exhausted_namespaces: BTreeSet<NamespacePrefix>,
     /// See `WorkerInput::HadFormat1`.
     pub had_format_1: bool,
+    /// No server is known to lack the TTLs of hash fields (rule 85).
+    pub has_field_ttls: bool,
 }
 
 /// A reading of the TTL clock (rule 30).
@@ -136,6 +140,7 @@ pub struct WorkerCounters {
     /// The total of the bytes of all other committed entries (rule 16).
     pub written_plain_bytes: u64,
     pub recent_writes: RecentWrites,
+    pub recent_uses: RecentUses,
     pub received_chunks: ReceivedChunks,
 }
 

@@ -1,6 +1,6 @@
 //! Handles the metaserver's messages: registration, view updates, queries and commands.
 
-use tandem_protocol::message::{RegistrationRefusal, ToMeta, ToServer};
+use tandem_protocol::message::{FEATURE_FIELD_TTLS, RegistrationRefusal, ToMeta, ToServer};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{ClusterId, Epoch, KeySet, Member, Op};
 use tandem_protocol::view::{SetEntry, View, ViewUpdate};
@@ -46,6 +46,9 @@ impl Worker {
             ToServer::Update(update) => self.on_view_update(now, &update, effects),
             ToServer::SizeLimits(sizes) => self.policy.sizes = sizes.smaller(self.limits.sizes()),
             ToServer::Keys(rules) => self.policy.key_rules = rules,
+            ToServer::CommonFeatures(features) => {
+                self.policy.has_field_ttls = features & FEATURE_FIELD_TTLS != 0;
+            }
             ToServer::WriteFloor(floor) => {
                 if std::mem::replace(&mut self.limits.min_write_copies, floor) > floor {
                     self.for_each_replica(now, effects, Replica::on_write_floor_lowered);

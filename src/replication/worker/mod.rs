@@ -20,6 +20,7 @@
 //! | `WorkerReplicas` | the replicas, and the memory that they use |
 //! | `PeerLinks`, `MetaLink`, `PeerTimeouts` | connections (`crate::links`) |
 //! | `TtlClockSync` | the TTL clock |
+//! | `RelayedQueries` | the queries that secondaries have forwarded |
 //! | `WriteWindow` | flow control for writes |
 //! | `StorageReports` | disk usage, replica sizes and the disk generation |
 //! | `WorkerShutdown` | the progress of a graceful stop |
@@ -32,6 +33,7 @@ pub mod harness;
 mod idle;
 mod metaserver;
 mod peers;
+mod relay;
 mod replicas;
 mod reports;
 mod requests;
@@ -64,6 +66,7 @@ use tandem_protocol::view::View;
 
 use self::clock::TtlClockSync;
 use self::idle::IdleState;
+use self::relay::RelayedQueries;
 use self::replicas::WorkerReplicas;
 use self::shutdown::WorkerShutdown;
 use self::startup::WorkerStartupState;
@@ -143,6 +146,7 @@ pub struct Worker {
     /// `None` if this worker never becomes idle.
     idle: Option<IdleState>,
     counters: WorkerCounters,
+    relayed: RelayedQueries,
     pending: PendingWork,
     next_housekeeping: Time,
 }
@@ -162,7 +166,9 @@ impl Worker {
                 key_rules: KeyRules::default(),
                 caches: CacheRules::default(),
                 deleted_namespaces: Default::default(),
+                exhausted_namespaces: Default::default(),
                 had_format_1: false,
+                has_field_ttls: true,
             },
             me: None,
             startup: WorkerStartupState::new(
@@ -181,6 +187,7 @@ impl Worker {
             shutdown: WorkerShutdown::default(),
             idle: None,
             counters: WorkerCounters::default(),
+            relayed: RelayedQueries::default(),
             pending: PendingWork::default(),
             next_housekeeping: Time(0),
         };
@@ -396,6 +403,7 @@ impl Worker {
         let configurations = self.view().sets.iter().filter_map(|it| it.configuration.as_ref());
         self.counters.loss_epochs = configurations.map(|it| u64::from(it.loss_epoch.0)).sum();
         self.for_each_replica(now, effects, Replica::on_housekeeping);
+        self.relayed.expire(now, effects);
         self.continue_restore(now, effects);
         self.continue_leaving(now, effects);
         self.shutdown.report_quiesced(&self.replicas, &self.meta, effects);
@@ -521,9 +529,14 @@ impl Machine for Worker {
             }
             WorkerInput::ClientDisconnected { link } => self.replicas.on_client_disconnected(link),
 
-            WorkerInput::CallDone { set, token, reply } => {
-                self.with_replica(set, now, effects, |it, ctx| it.on_call_done(ctx, token, reply));
-            }
+            WorkerInput::CallDone { set, token, reply } => match self.relayed.finish(token) {
+                Some(handle) => effects.push(WorkerEffect::Reply { handle, reply }),
+                None => {
+                    self.with_replica(set, now, effects, |it, ctx| {
+                        it.on_call_done(ctx, token, reply)
+                    });
+                }
+            },
             WorkerInput::FromExecutor { run, message } => {
                 self.with_replica(run.set, now, effects, |it, ctx| {
                     it.on_executor_message(ctx, run, message);
@@ -531,6 +544,7 @@ impl Machine for Worker {
             }
             WorkerInput::HadFormat1 => self.policy.had_format_1 = true,
             WorkerInput::Caches(caches) => self.policy.caches = caches,
+            WorkerInput::ExhaustedNamespaces(all) => self.policy.exhausted_namespaces = all,
             WorkerInput::DeletedNamespaces(deleted) => {
                 self.policy.deleted_namespaces = deleted;
                 for set in Vec::from_iter(self.replicas().iter().map(Replica::set)) {
@@ -580,6 +594,7 @@ impl Machine for Worker {
                 self.with_replica(set, now, effects, |it, ctx| it.on_appended(ctx, through));
             }
             WorkerInput::ChunkStored { set, run, through } => {
+                self.counters.received_chunks.on_stored(set);
                 let may_complete =
                     through.is_none() && self.replica(set).is_some_and(Replica::is_learner);
                 self.with_replica(set, now, effects, |it, ctx| {

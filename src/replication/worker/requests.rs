@@ -21,6 +21,9 @@ impl Worker {
             Ok(set) => set,
             Err(refusal) => return effects.push(refuse(refusal)),
         };
+        if let Some(call) = self.relay(now, set, handle, &request.command) {
+            return effects.push(call);
+        }
         let handled =
             self.with_replica(set, now, effects, |it, ctx| it.on_request(ctx, handle, request));
         if handled.is_none() {

@@ -151,6 +151,15 @@ impl AccessControl {
     }
 }
 
+impl AccessSnapshot {
+    /// The full namespaces that have used their reserve too.
+    pub fn exhausted_namespaces(&self) -> BTreeSet<NamespacePrefix> {
+        let exhausted =
+            self.full_namespaces.iter().filter(|it| *it.1 == NamespaceFullness::Exhausted);
+        exhausted.map(|(prefix, _)| *prefix).collect()
+    }
+}
+
 /// What a request does to a namespace.
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum KeyUse {
@@ -294,12 +303,9 @@ impl Authorizer {
                 self.current.namespaces.is_offline(prefix) && key_use() != KeyUse::Read;
             return if is_refused { Err(Refusal::PermissionDenied) } else { Ok(()) };
         }
-        match self.current.full_namespaces.get(&prefix).map(|fullness| (fullness, key_use())) {
-            Some((_, KeyUse::Store) | (NamespaceFullness::Exhausted, KeyUse::Drain)) => {
-                Err(Refusal::QuotaExceeded)
-            }
-            _ => Ok(()),
-        }
+        // The primary limits a draining transaction, because only it knows the net effect.
+        let is_full = self.current.full_namespaces.contains_key(&prefix);
+        if is_full && key_use() == KeyUse::Store { Err(Refusal::QuotaExceeded) } else { Ok(()) }
     }
 
     pub fn answer(&mut self, request: &NamespaceRequest) -> ClusterAnswer {

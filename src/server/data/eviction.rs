@@ -128,10 +128,10 @@ fn for_namespaces(
         for (database, counted) in usage.databases(set) {
             if let Keyspace::Namespace(prefix) = database.keyspace()
                 && let Some(namespace) = namespaces.live.get(&prefix)
-                && namespace.options.cache_databases.contains(&database.index())
-                && counted.evictable > 0
+                && let bytes @ 1.. =
+                    counted.evictable_by(namespace.options.policy_of(database.index()))
             {
-                caches.entry(prefix).or_default().push((counted.evictable, set, database));
+                caches.entry(prefix).or_default().push((bytes, set, database));
             }
         }
     }

@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn the_keys_of_caches_do_not_count() {
-        let rule = CacheRule { bytes_max: None, except: vec!["a:lock".into()] };
+        let rule = CacheRule { except: vec!["a:lock".into()], ..CacheRule::default() };
         let [queue, cache] =
             [1, 2].map(|index| Key::copy_from_slice(Database::ALL[index].prefix()));
         for first in ["", "a"] {
@@ -184,7 +184,7 @@ mod tests {
             {
                 let quota = QuotaPrefixes::new(vec![prefix.clone()], &caches);
                 let usage = |evictable| {
-                    let bytes = CountedBytes { all: 1, evictable };
+                    let bytes = CountedBytes { all: 1, evictable, expiring: 0 };
                     quota.usage(
                         |it| if key.starts_with(it) { bytes } else { CountedBytes::default() },
                     )

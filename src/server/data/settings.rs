@@ -1,6 +1,7 @@
 //! A server's side of the cluster settings (rule 34): it stores them, reports them to each
 //! metaserver, and enforces them in all workers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tandem_disk::features::StorageFeature;
@@ -84,13 +85,13 @@ pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
     }
 }
 
-/// Passes `[[keys]]`, the caches and the deleted namespaces to a worker's state machine, now and
-/// after every change.
+/// Passes `[[keys]]`, the caches, and the deleted and the exhausted namespaces to a worker's state
+/// machine, now and after every change.
 pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     rules.mark_changed();
     let mut caches = CacheRules::default();
-    let mut deleted_count = 0;
+    let (mut deleted_count, mut exhausted) = (0, BTreeSet::new());
     while rules.changed().await.is_ok() {
         let current = rules.borrow_and_update().clone();
         if caches != current.caches {
@@ -100,6 +101,9 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
         let deleted = &current.namespaces.namespaces().deleted;
         if std::mem::replace(&mut deleted_count, deleted.len()) != deleted.len() {
             driver.submit(WorkerInput::DeletedNamespaces(deleted.keys().copied().collect()));
+        }
+        if std::mem::replace(&mut exhausted, current.exhausted_namespaces()) != exhausted {
+            driver.submit(WorkerInput::ExhaustedNamespaces(exhausted.clone()));
         }
         if driver.with(|machine, _| *machine.key_rules() != current.keys) {
             driver.submit(WorkerInput::FromMeta(ToServer::Keys(current.keys.clone())));

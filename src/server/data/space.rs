@@ -9,12 +9,13 @@ use std::cmp::Reverse;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tandem_config::Engine;
 use tandem_disk::durable::CHECKPOINT_FILES;
+use tandem_disk::durable::base::BaseStore;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
 use tandem_os::clock;
 use tandem_protocol::space::{FreeSpace, Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
@@ -76,6 +77,8 @@ pub struct SpaceGauge {
     /// By worker. `None` with the in-memory engine, and until a restarted store is counted.
     stores: Vec<Mutex<Option<StoreFootprint>>>,
     /// By worker.
+    bases: Vec<Mutex<Option<Weak<dyn BaseStore>>>>,
+    /// By worker.
     progress: Mutex<Vec<WriteProgress>>,
     pub shared: SharedSpace,
 }
@@ -93,6 +96,7 @@ impl SpaceGauge {
             state: server.state.as_path().into(),
             memory: server.workers.iter().map(|_| AtomicU64::new(0)).collect(),
             stores: server.workers.iter().map(|_| Mutex::default()).collect(),
+            bases: server.workers.iter().map(|_| Mutex::default()).collect(),
             progress: Mutex::new(vec![WriteProgress::default(); server.workers.len()]),
             shared: SharedSpace::default(),
         }
@@ -122,6 +126,16 @@ impl SpaceGauge {
 
     fn store(&self, worker: usize) -> MutexGuard<'_, Option<StoreFootprint>> {
         self.stores[worker].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn base(&self, worker: usize) -> MutexGuard<'_, Option<Weak<dyn BaseStore>>> {
+        self.bases[worker].lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn compaction_bytes(&self) -> u64 {
+        let bases =
+            (0..self.bases.len()).filter_map(|worker| self.base(worker).as_ref()?.upgrade());
+        bases.map(|base| base.compaction_bytes()).sum()
     }
 
     /// Records a worker's progress, and returns the sum for all workers.
@@ -165,19 +179,16 @@ impl SpaceGauge {
 
     /// Measures the server's space. `before` is the previous level. The server is also full if its
     /// checkpoints, which cannot be refused, will fill it with `backlog`.
+    ///
+    /// The output of running compactions does not count towards the level, because they soon free
+    /// more. It is in the bytes used, so a burst of writes waits instead of being refused.
     fn measure(&self, before: SpaceLevel, backlog: u64) -> Result<SpaceUsage> {
-        let space = |of, DiskSpaceUsage { used, capacity }: DiskSpaceUsage| {
-            let level = match self.thresholds.level(used + backlog, capacity, before) {
-                SpaceLevel::Hard => SpaceLevel::Hard,
-                _ => self.thresholds.level(used, capacity, before),
-            };
-            SpaceUsage { level, of, used, capacity }
-        };
+        let temporary_before = self.compaction_bytes();
         let spaces = match self.engine {
             Engine::Memory => {
                 let used = self.memory.iter().map(|it| it.load(Ordering::Relaxed)).sum();
                 let capacity = self.memory_capacity.unwrap_or(u64::MAX);
-                [Some(space(Resource::Memory, DiskSpaceUsage { used, capacity })), None]
+                [Some((Resource::Memory, DiskSpaceUsage { used, capacity })), None]
             }
             Engine::Durable => {
                 let shown = || format!("cannot measure the disk usage of {}", self.state.display());
@@ -189,8 +200,19 @@ impl SpaceGauge {
                     }
                     None => None,
                 };
-                [Some(space(Resource::Disk, all)), own.map(|own| space(Resource::Disk, own))]
+                [Some((Resource::Disk, all)), own.map(|own| (Resource::Disk, own))]
             }
+        };
+        let temporary = temporary_before.max(self.compaction_bytes());
+        let space = |(of, DiskSpaceUsage { used, capacity })| {
+            let level = |used: u64| self.thresholds.level(used, capacity, before);
+            let with_backlog = |used| match level(used + backlog) {
+                SpaceLevel::Hard => SpaceLevel::Hard,
+                _ => level(used),
+            };
+            // The level falls only once the space is free.
+            let lasting = with_backlog(used.saturating_sub(temporary));
+            SpaceUsage { level: lasting.max(with_backlog(used).min(before)), of, used, capacity }
         };
         let room = |it: &SpaceUsage| {
             (it.capacity / 100 * u64::from(self.thresholds.hard)).saturating_sub(it.used)
@@ -198,6 +220,7 @@ impl SpaceGauge {
         let scarcest = spaces
             .into_iter()
             .flatten()
+            .map(space)
             .max_by_key(|it| (it.level, Reverse(room(it)), it.per_mille()));
         Ok(scarcest.unwrap_or_default())
     }
@@ -242,6 +265,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             context.gauge.hold(worker, runtime.engine.memory_bytes());
             let store = runtime.engine.durable().and_then(|it| StoreFootprint::of(it));
             *context.gauge.store(worker.0.into()) = store;
+            let base = runtime.engine.durable().map(|engine| Arc::downgrade(&engine.base()));
+            *context.gauge.base(worker.0.into()) = base;
             let files = LOG_FILES_AHEAD * context.log_file_bytes;
             let (backlog, idle_backlog) = match runtime.engine.durable() {
                 Some(engine) if engine.frozen().is_some() => {
@@ -376,6 +401,7 @@ mod tests {
             state: Path::new(env!("CARGO_MANIFEST_DIR")).join("data").into(),
             memory: (0..2).map(|_| AtomicU64::new(0)).collect(),
             stores: (0..2).map(|_| Mutex::default()).collect(),
+            bases: (0..2).map(|_| Mutex::default()).collect(),
             progress: Mutex::new(vec![WriteProgress::default(); 2]),
             shared: SharedSpace::default(),
         }

@@ -20,7 +20,7 @@ use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_AUTOMATIC_FORMAT, FEATURE_NAMESPACES,
-    Hello, HelloAck, LinkPurpose, SettingsRequest, SizeLimits, ToMeta, ToServer,
+    Hello, HelloAck, LinkPurpose, SizeLimits, ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::row::FormatVersion;
@@ -275,7 +275,7 @@ fn on_writer_event(driver: &MetaDriver, waits: &AtomicBool, event: JournalEvent)
     }
 }
 
-/// Refuses a change of namespaces while a process runs that could not read it.
+/// Refuses a change of the settings while a process runs that could not read it.
 fn older_process(driver: &MetaDriver, standbys: &StandbyTracker) -> Option<ClusterRefusal> {
     let server = driver.with(|_, runtime| runtime.server_without(FEATURE_NAMESPACES));
     server.map(ClusterRefusal::OlderServer).or_else(|| {
@@ -286,7 +286,8 @@ fn older_process(driver: &MetaDriver, standbys: &StandbyTracker) -> Option<Clust
 
 fn on_request(driver: &MetaDriver, standbys: &StandbyTracker, pending: PendingClusterRequest) {
     if pending.admin
-        && let ClusterRequest::Settings(SettingsRequest::Namespace(_)) = pending.request
+        && let ClusterRequest::Settings(request) = &pending.request
+        && request.is_after_0_2_0()
         && let Some(refusal) = older_process(driver, standbys)
     {
         // The client may be gone.
@@ -365,12 +366,8 @@ impl ConnectionHandler for ServerAcceptor {
         let driver = self.driver.clone();
         let facts = self.facts.clone();
         spawn_local(async move {
-            let link = driver.with(|_, runtime| {
-                let link = runtime.next_link();
-                runtime.servers.insert(link, connection.clone());
-                runtime.send_rules(link);
-                link
-            });
+            let link =
+                driver.with(|_, runtime| runtime.add_server(member.server, connection.clone()));
             driver.submit(MetaInput::ServerUp { link, member, worker });
             let server = member.server;
             if worker == WorkerId(0) {

@@ -11,7 +11,8 @@ use tandem_net::{CloseReason, LiveCredentials, QuicConnection, StreamLane};
 use tandem_os::clock;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{
-    Access, ClusterAnswer, ClusterRefusal, FEATURE_SCRUB, NamespaceReport, ScrubRequest, ToServer,
+    Access, ClusterAnswer, ClusterRefusal, FEATURE_FIELD_TTLS, FEATURE_SCRUB, NamespaceReport,
+    ScrubRequest, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::{NamespaceDirectory, VersionedSettings};
@@ -102,17 +103,32 @@ impl MetaRuntime {
         let directory = Arc::new(NamespaceDirectory::new(current));
         self.sidecars.on_settings(current, directory.clone());
         self.namespaces.on_settings(clock::now(), directory);
-        if !current.namespaces.is_unused() {
+        if !current.namespaces.is_unused() || current.settings.caches.have_policies() {
             self.older_servers.require_namespaces();
         }
+        self.older_servers.retain_servers(|server| current.settings.servers.contains_key(server));
         self.access = current.settings.access.clone();
         self.quotas.evaluate(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.send_rules(*link));
     }
 
-    /// Sends the replication factor, the version of the voters, and the quota state.
+    /// Registers the connection of a server's worker.
+    pub fn add_server(&mut self, server: ServerId, connection: QuicConnection) -> LinkId {
+        let link = self.next_link();
+        let has_changed = self.older_servers.on_connected(server, connection.hello().features);
+        self.servers.insert(link, connection);
+        let informed = self.servers.keys().filter(|other| has_changed || **other == link);
+        informed.for_each(|link| self.send_rules(*link));
+        link
+    }
+
+    /// Sends the servers' features, the replication factor, the version of the voters, and the
+    /// quota state.
     pub fn send_rules(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
+        if hello.features & FEATURE_FIELD_TTLS != 0 {
+            self.send(link, &ToServer::CommonFeatures(self.older_servers.common_features()), false);
+        }
         if hello.from_worker == WorkerId(0) {
             self.send(link, &ToServer::Replicas(self.replicas), false);
             // A metaserver that has lost its state must not fence the one that has it.

@@ -21,6 +21,7 @@ pub fn json(namespace: &NamespaceStatus) -> Value {
         "offline": options.is_offline,
         "databases": options.databases,
         "cache_databases": options.cache_databases,
+        "cache_policy": options.cache_policy.name(),
         "flush": options.may_flush,
         "connections": activity.connections,
         "commands_per_second": activity.commands_per_second,

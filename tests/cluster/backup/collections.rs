@@ -134,7 +134,7 @@ fn collections_are_restored_into_other_key_sets() {
 fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     let cluster = small_cluster(4);
     let unsupported = format!("{FIXTURES}/unsupported.rdb");
-    assert_fails(&cluster, &["import", &unsupported], 2, "\"session\" in database 0");
+    assert_fails(&cluster, &["import", &unsupported], 2, "\"high\" in database 16");
     assert_eq!(done(&cluster, &["count"])["keys"], 0);
 
     import_fixture(&cluster);

@@ -106,7 +106,10 @@ fn a_cache_does_not_stop_a_queue_on_disk() {
 #[test]
 fn a_cache_keeps_its_size_and_loses_the_nearest_expiry_first() {
     let mut spec = one_server(2);
-    spec.settings.push("[[cache]]\ndatabase = 1\nsize = \"1MiB\"\nexcept = [\"lock:\"]".into());
+    spec.settings.push(
+        "[[cache]]\ndatabase = 1\nsize = \"1MiB\"\nexcept = [\"lock:\"]\npolicy = \"expiry\""
+            .into(),
+    );
     let (_cluster, sidecar) = start_with_spec(&spec, &["--resp-flush-databases", "1"]);
     let (mut redis, mut events) = (sidecar.connect(), sidecar.connect());
     let (channel, large) = ("__keyevent@1__:evicted", value(0).repeat(10));
@@ -165,6 +168,18 @@ fn consumers_drain_a_queue_on_a_full_server() {
     ] {
         let script = format!("redis.call({consume}) return redis.call('sadd', KEYS[2], ARGV[1])");
         assert_eq!(redis.ask(&["EVAL", &script, "2", "events", "busy", consume]), Integer(1));
+    }
+
+    // The bookkeeping of a worker without scripts passes, and its producer does not.
+    let heartbeat = ["MULTI", "HSET worker seen 1", "EXPIRE worker 60", "EXEC"];
+    assert_eq!(redis.pipeline(&heartbeat)[3], OwnedFrame::Array(vec![Integer(1); 2]));
+    let replies = redis.pipeline(&["HSET worker state busy", "SET cleanup 1 NX EX 60"]);
+    assert_eq!(replies, [Integer(1), ok()]);
+    assert_eq!(redis.ask_line("SET lone 1 NX EX 60"), ok());
+    let enqueue = ["MULTI", "HSET job data 1", "EXPIRE job 60", "RPUSH waiting job", "EXEC"];
+    assert_error(&redis.pipeline(&enqueue)[4], "OOM");
+    for reply in redis.pipeline(&["HSET job data 1", "SET session 1 EX 60", "SADD busy b"]) {
+        assert_error(&reply, "OOM");
     }
 
     // An element whose reply cannot be written is pushed back.

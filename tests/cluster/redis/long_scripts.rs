@@ -275,3 +275,15 @@ fn a_client_that_may_only_read_does_not_starve() {
         });
     }
 }
+
+#[test]
+fn a_script_that_only_reads_commits_while_its_keys_expire() {
+    let (_cluster, _sidecar, mut redis) = super::start_connected(4, &["--timeout", "30s"]);
+    // The last keys outlive the test, so a wait for them would be a timeout.
+    let sets =
+        Vec::from_iter((1..=4_000).map(|key| format!("SET {key} 1 PX {}", key * key / 100 + 1)));
+    redis.pipeline(&Vec::from_iter(sets.iter().map(String::as_str)));
+    let count = "local count = 0 for key = 1, 4000 do \
+                 count = count + redis.call('exists', key) end return count > 0";
+    assert_eq!(redis.ask(&["EVAL", count, "0"]), redis.ask(&["EXISTS", "4000"]));
+}

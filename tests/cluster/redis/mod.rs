@@ -12,6 +12,7 @@ mod databases;
 mod dumps;
 mod eviction;
 mod executors;
+mod field_ttls;
 mod functions;
 mod groups;
 mod import;

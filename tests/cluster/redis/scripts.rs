@@ -172,3 +172,14 @@ fn a_script_may_use_undeclared_keys_and_large_inputs() {
     let long = format!("local sum = 0 {} return sum", "sum = sum + 1 ".repeat(2_000));
     assert_eq!(eval(&mut redis, &long), ":2000¶");
 }
+
+#[test]
+fn each_script_of_a_pipeline_has_its_own_time() {
+    let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    let limiter = "EVAL \"local now = redis.call('time') \
+                   return redis.call('sadd', KEYS[1], now[1] .. now[2])\" 1 calls";
+    assert_eq!(
+        redis.pipeline(&[limiter; 100]),
+        vec![redis_protocol::resp2::types::OwnedFrame::Integer(1); 100]
+    );
+}

@@ -60,6 +60,19 @@ fn an_older_transaction_takes_the_key_of_a_younger_one() {
 }
 
 #[test]
+fn the_waiting_reads_of_dead_clients_do_not_prolong_a_reservation() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(read(OLDEST, &a));
+    let dead = [OLDER, YOUNGER].map(|age| node.send(read(age, &a)));
+    assert!(node.run_until(|it| it.is_answered(dead[0])) <= RESERVATION_TIMEOUT.scaled(11, 10));
+    for read in dead {
+        assert_eq!(node.reply(read), Some(Reply::Refused(Refusal::Busy)));
+    }
+    let live = node.send(read(YOUNGER + 1, &a));
+    assert!(node.is_answered(live));
+}
+
+#[test]
 fn waiting_writes_go_first_and_then_the_transactions_by_age() {
     let (mut node, a) = (node(), key(0, 0));
     node.call(read(OLDEST, &a));

@@ -2,10 +2,12 @@
 //! nothing for an oversized operation.
 //! Method: a list with pages of four elements, and store reads that the test holds back.
 
+use tandem_protocol::collections::Operation::SortedSet;
 use tandem_protocol::collections::OperationReply;
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
+use tandem_protocol::collections::sorted_set::{MemberRange, ScoredMember, SortedSetOperation};
 use tandem_protocol::message::{Refusal, StepResult};
-use tandem_protocol::row::Row;
+use tandem_protocol::row::{Row, ValueKind, stored_bytes};
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::system::PAGE_PREFIX;
 use tandem_sim::clients::collections::{list_step, standalone};
@@ -46,7 +48,7 @@ fn node_with_list(limits: ServerLimits) -> Node {
 
 impl Node {
     /// Completes the held reads, and holds those that follow. Returns false if there were none.
-    fn complete_held_reads(&mut self) -> bool {
+    pub(super) fn complete_held_reads(&mut self) -> bool {
         let reads = self.held_reads.replace(Vec::new()).unwrap_or_default();
         let has_reads = !reads.is_empty();
         for read in reads {
@@ -123,4 +125,21 @@ fn an_oversized_operation_changes_nothing() {
     let refused = Reply::Refused(Refusal::ValueTooLarge { bytes_max: sizes.value_bytes_max });
     assert_eq!(node.call(standalone(steps.into())), refused);
     assert!(node.rows() == before);
+}
+
+#[test]
+fn the_removal_of_a_large_range_frees_its_index_without_further_writes() {
+    let mut node = Node::new();
+    let bytes =
+        |node: &Node| stored_bytes(ValueKind::SortedSet, &node.stored(&list()).unwrap_or_default());
+    let mut run = |operation| {
+        results(node.call(standalone(vec![Step::collection(list(), &SortedSet(operation))])));
+        bytes(&node)
+    };
+    let scored = |member| ScoredMember { member, score: 0.0 };
+    let members = elements(0..12_000).into_iter().map(scored).collect();
+    let before = run(SortedSetOperation::Add { members, condition: Default::default() });
+    let after = run(SortedSetOperation::RemoveRange(MemberRange::Rank { start: 0, stop: 10_000 }));
+    assert!(after > before / 2);
+    node.run_until(|it| bytes(it) < before / 3);
 }

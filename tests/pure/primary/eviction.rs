@@ -1,7 +1,8 @@
-//! Goal: eviction leaves a reserved key alone, and does no work while it waits (rule 71).
-//! Method: a cache with one key, whose store reads the test completes and counts.
+//! Goal: eviction keeps the keys that are read, leaves a reserved key alone, and does no work while
+//! it waits (rule 71).
+//! Method: a cache in one key set, whose store reads the test completes and counts.
 
-use tandem_protocol::settings::{CacheRule, CacheRules, EvictionRequest};
+use tandem_protocol::settings::{CacheRule, CacheRules, EvictionPolicy, EvictionRequest};
 
 use super::*;
 
@@ -24,7 +25,7 @@ fn evict(node: &mut Node) -> usize {
 #[test]
 fn a_reserved_key_is_not_read_again_until_the_next_request() {
     let (mut node, a) = (Node::new(), key(0, 0));
-    let rule = CacheRule { bytes_max: None, except: Vec::new() };
+    let rule = CacheRule { bytes_max: None, except: Vec::new(), policy: EvictionPolicy::Expiry };
     node.input(WorkerInput::Caches(CacheRules([(Key::from("k"), rule)].into())));
     node.call(Command::Put { key: a.clone(), value: "cached".into() });
     node.call(Command::GetForUpdate { key: a.clone() });
@@ -34,4 +35,21 @@ fn a_reserved_key_is_not_read_again_until_the_next_request() {
     node.run_for(2_000);
     evict(&mut node);
     assert_eq!(node.stored(&a), None);
+}
+
+#[test]
+fn the_oldest_keys_stay_if_they_are_read() {
+    let (mut node, all) = (Node::new(), Vec::from_iter(keys(0).take(600)));
+    node.input(WorkerInput::Caches(CacheRules([(Key::from("k"), CacheRule::default())].into())));
+    for key in &all {
+        node.call(Command::Put { key: key.clone(), value: vec![0; 100].into() });
+    }
+    let hot = &all[..50];
+    for key in hot {
+        node.call(Command::Get { key: key.clone() });
+    }
+    let request = EvictionRequest { set: KeySet(0), cache: None, bytes: 30_000 };
+    node.input(WorkerInput::Evict(vec![request]));
+    node.run_until(|it| it.store.stats().keys < 400);
+    assert!(hot.iter().all(|key| node.stored(key).is_some()));
 }

@@ -1,7 +1,7 @@
 //! Goal: locks exclude what rule 37 says, are granted in order, and never outlive their client.
 //! Method: the steps of two-phase commit are sent by hand, and stop where a coordinator could die.
 
-use tandem_protocol::message::{Condition, StepResult};
+use tandem_protocol::message::{Condition, Refusal, StepResult};
 use tandem_protocol::system::RESIDENT_PREFIX;
 use tandem_protocol::types::Written;
 
@@ -84,8 +84,21 @@ fn the_waiting_prepares_of_dead_coordinators_do_not_prolong_a_lock() {
     assert!(node.run_until(|it| it.replies.len() == 9) <= Span::from_millis(600));
     assert!(matches!(node.reply(get), Some(Reply::Absent { .. })));
     for prepare in prepares.into_iter().skip(1) {
-        assert_eq!(node.reply(prepare).map(outcome), Some(Outcome::LockConflict));
+        assert_eq!(node.reply(prepare), Some(Reply::Refused(Refusal::Busy)));
     }
+}
+
+#[test]
+fn a_request_does_not_wait_for_the_timeout_of_an_intent_that_cannot_commit() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let [first, doomed] = [(); 2].map(|()| node.begin());
+    node.prepare(first, batch([put(&a, "dead")]));
+    node.run_until(|it| it.worker.transaction_stats(it.now).intents == 0);
+    node.prepare(doomed, batch([put(&a, "doomed")]));
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: true, timeout_ms: 500 };
+    let live = node.send(in_role(batch([put(&a, "live")]), role));
+    assert!(node.run_until(|it| !it.replies.is_empty()) <= Span::from_millis(200));
+    assert!(matches!(node.reply(live).map(outcome), Some(Outcome::Results(_))));
 }
 
 #[test]

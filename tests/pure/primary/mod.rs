@@ -6,6 +6,7 @@ mod collections;
 mod counts;
 mod damage;
 mod eviction;
+mod field_ttls;
 mod key_polls;
 mod leases;
 mod limits;

@@ -3,6 +3,7 @@
 //! Method: three namespaces and a shared key in one key set.
 
 use tandem_protocol::keyspace::{Keyspace, NamespaceId, NamespacePrefix};
+use tandem_protocol::message::{Condition, Refusal, Requirement};
 use tandem_protocol::system::IndexEntry;
 
 use super::*;
@@ -62,4 +63,21 @@ fn a_purge_deletes_only_the_keys_of_deleted_namespaces() {
     rows.retain(|row| IndexEntry::decode(&row.key, &Default::default()).is_some());
     assert_eq!(rows, [], "no index row is left");
     assert!(node.stored(&key(0, 0)).is_some());
+}
+
+#[test]
+fn an_exhausted_namespace_accepts_only_the_draining_batches_that_free_space() {
+    let mut node = Node::new();
+    let database = Keyspace::Namespace(prefix(1)).databases(16)[0];
+    let [job, event] = ["job", "event"].map(|name| database.key(&name.into()));
+    node.call(Command::Put { key: job.clone(), value: vec![0; 500].into() });
+    node.input(WorkerInput::ExhaustedNamespaces([prefix(1)].into()));
+    let mut drain = |steps: Vec<Step>| {
+        let conditions = vec![Condition { key: event.clone(), requires: Requirement::Draining }];
+        node.call(in_role(Batch { conditions, steps }, BatchRole::Standalone))
+    };
+    assert_eq!(drain(vec![put(&event, "added")]), Reply::Refused(Refusal::QuotaExceeded));
+    let delete =
+        Step::update(job, Update { only: Only::Always, action: Action::Delete }, "".into());
+    assert!(matches!(outcome(drain(vec![delete, put(&event, "removed")])), Outcome::Results(_)));
 }

@@ -67,3 +67,21 @@ fn refreshes_and_overwrites_do_not_leak_index_rows() {
     let rows = node.count_rows(0, TTL_INDEX_PREFIX);
     assert!((1..100).contains(&rows), "{rows} index rows for one key");
 }
+
+#[test]
+fn a_read_of_many_keys_is_answered_while_they_keep_expiring() {
+    let (mut node, keys) = (Node::new(), Vec::from_iter(keys(0).take(200)));
+    for (ttl_ms, key) in (1..).zip(&keys) {
+        node.call(put_with_ttl(key, ttl_ms));
+    }
+    node.held_reads = Some(Vec::new());
+    let read =
+        node.send(in_role(batch(keys.iter().cloned().map(Step::get)), BatchRole::Standalone));
+    // A further key expires during each read of the store.
+    for _ in 0..20 {
+        node.run_for(2);
+        node.complete_held_reads();
+    }
+    let found = results(node.reply(read).expect("the read has not starved"));
+    assert!(matches!((&found[0], &found[199]), (StepResult::Absent, StepResult::Found(..))));
+}

@@ -17,7 +17,7 @@ from resp import Connection, Reply
 from software import APPLICATIONS, LIBRARIES, LOGIN, Probe
 from stores import stop_on_sigterm
 
-CLUSTER_PORT = 44000
+CLUSTER_PORT = 14960
 PROBES = LIBRARIES + APPLICATIONS
 
 

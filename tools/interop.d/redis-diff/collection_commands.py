@@ -35,6 +35,14 @@ HLEN k; HSTRLEN k m; HEXISTS k m; HKEYS k; HVALS k; HGETALL k; HINCRBY k m i; HI
 HINCRBYFLOAT k m f; HRANDFIELD k 0|100 ?WITHVALUES; HSCAN k 0 COUNT 1000 ?MATCH+m1* ?NOVALUES;
 HGETDEL k FIELDS 2 m m
 """
+# Each `t` is a time that is far away or has passed. Valkey stores these hashes without an order.
+FIELD_TTLS = """
+HEXPIRE|HPEXPIRE|HEXPIREAT|HPEXPIREAT k t ?NX|XX|GT|LT FIELDS 2 m m; HEXPIRE k t FIELDS 3 m m m;
+HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME k FIELDS 3 m m m; HPERSIST k FIELDS 2 m m;
+HGETEX k EX|PX|EXAT|PXAT t FIELDS 2 m m; HGETEX k ?PERSIST FIELDS 1 m;
+HSETEX k ?FNX|FXX EX|PX|EXAT|PXAT t FIELDS 2 m v m v; HSETEX k ?FNX|FXX ?KEEPTTL FIELDS 1 m v;
+HSET k m v; HDEL k m; HINCRBY k m n; HLEN k; HMGET k m m
+"""
 SETS = """
 SADD k m ?m+m+m; SREM k m ?m+m; SCARD k; SISMEMBER k m; SMISMEMBER k m m; SMEMBERS k; SMOVE k k m;
 SPOP k 0|100|-1; SRANDMEMBER k 0|100; SSCAN k 0 COUNT 1000 ?MATCH+m1*; SUNION k ?k ?k; SINTER k k ?k;
@@ -85,6 +93,7 @@ BLMPOP w 2 k k LEFT|RIGHT; BZPOPMIN|BZPOPMAX k k w; BZMPOP w 2 k k MIN|MAX ?COUN
 FAMILIES = [
     (LISTS + SORTS, b"RPUSH", b"m"),
     (HASHES, b"HSET", b"m v"),
+    (FIELD_TTLS, b"HSET", b"m v"),
     (SETS + SORTS, b"SADD", b"m"),
     (SORTED_SETS + SORTS, b"ZADD", b"0|1|2|2.5|-1 m"),
     (LEXICAL_SETS, b"ZADD", b"0 m"),
@@ -104,3 +113,5 @@ NEVER_MUTATED = {*UNORDERED, *b"BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX 
 NEVER_MUTATED |= {b"XCLAIM", b"XAUTOCLAIM"}
 # Without ASC or DESC, the order of a search is undefined. Other numbers could make distances equal.
 NEVER_MUTATED |= {b"ASC", b"DESC", b"GEOADD", b"GEOSEARCHSTORE", b"GEORADIUS"}
+# Valkey 9.1.0 also accepts any word in place of FIELDS in these.
+NEVER_MUTATED |= {*b"HTTL HPTTL HEXPIRETIME HPEXPIRETIME HPERSIST".split()}

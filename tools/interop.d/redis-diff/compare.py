@@ -21,6 +21,8 @@ DEFAULT_COMMANDS = 30_000
 NOT_COMPARED = b"COMMAND DELEX FUNCTION INFO MODULE MONITOR OBJECT QUIT RANDOMKEY TIME WAIT".split()
 # Payloads and snapshots have other encodings. `tools/interop redis-export` compares their contents.
 NOT_COMPARED += b"DUMP PSYNC REPLCONF RESTORE SYNC".split()
+# Their replies depend on the server's persistence. `tools/interop probes` has them.
+NOT_COMPARED += b"BGREWRITEAOF BGSAVE LASTSAVE SAVE WAITAOF".split()
 # These run after each group, and are not counted.
 NOT_GENERATED = [b"FLUSHALL", b"FLUSHDB"]
 PAGE_VARIABLE = "TANDEM_PAGE_ENTRIES"

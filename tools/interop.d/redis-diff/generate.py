@@ -173,7 +173,7 @@ class Generator:
         for place in range(2, len(words)):
             unit = words[place - 1].upper()
             if place == 2 and (b"EXPIRE" in name or name in (b"SETEX", b"PSETEX")):
-                unit = (b"PX" if name.startswith(b"P") else b"EX") + b"AT" * name.endswith(b"AT")
+                unit = (b"PX" if name.startswith((b"P", b"HP")) else b"EX") + b"AT" * name.endswith(b"AT")
             is_time = unit in (b"EX", b"PX", b"EXAT", b"PXAT")
             if not is_time or not re.fullmatch(rb"[1-9]\d*", words[place]):
                 continue
@@ -201,7 +201,10 @@ class Generator:
 
     def command(self, now: int) -> list[bytes]:
         if self.family is not None and self.chance(0.8):
-            return self.collection_command(self.family[0])
+            words = self.collection_command(self.family[0])
+            if self.family[0] is collections.FIELD_TTLS:
+                self.fix_times(words, now)
+            return words
         template = self.random.choice(TEMPLATES)
         words = self.fill(template, self.all_keys if self.chance(0.2) else self.keys)
         if self.chance(0.2) and b"h" not in template:

@@ -9,6 +9,7 @@ from resp import Command, Reply
 # How far a remaining TTL may differ, in seconds. TTLs of one batch differ by 1,000 s or more.
 TTL_TOLERANCE = 60
 TTL_COMMANDS = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1_000, b"PEXPIRETIME": 1_000}
+TTL_COMMANDS |= {b"H" + name: unit for name, unit in TTL_COMMANDS.items()}
 # The fields of XINFO that are durations or estimates.
 INEXACT_FIELDS = (b"idle", b"inactive", b"radix-tree-keys", b"radix-tree-nodes")
 # A larger number in XINFO is a Unix time in milliseconds.

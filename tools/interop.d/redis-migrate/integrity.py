@@ -1,5 +1,6 @@
 """A migration must not lose the only copy, succeed with other data, or change an unrelated server."""
 
+import signal
 import subprocess
 from contextlib import closing
 from pathlib import Path
@@ -209,14 +210,36 @@ def skipped_data_refuses_a_cutover(migration: Migration) -> None:
     ask(SOURCE_PORT, "SET long short", "SELECT 1", "FLUSHDB", f"SET {LONG_NAME} 1")
     refusal = migration.tandem("cutover", SOURCE_URL, code=5)
     expect(("omits" in refusal, "skipped 1 unsupported item" in refusal), (False, True), refusal)
-
-    if text_of(SOURCE_PORT, "HSET hash a 1 b 2", "HEXPIRE hash 600 FIELDS 1 a") == "1":
-        migration.until_logged('skipping RESTORE "hash"')
-        ask(SOURCE_PORT, "HSET hash c 3")
-        expect_text(migration.tandem("cutover", SOURCE_URL, code=5), "omits 1 unsupported key")
-        expect(text_of(PORT, "EXISTS hash"), "0", "the fragments")
     expect_text(migration.tandem("cutover", SOURCE_URL, "--accept-differences", "--max-pause", "20s"), "has skipped")
     expect((importer.wait(60), text_of(PORT, "GET long")), (0, "short"), "the exit code and the replaced key")
+
+
+def fields_keep_their_ttls(migration: Migration) -> None:
+    """Fields expire in the snapshot, in the stream, and before a command that needs them arrives."""
+    migration.server()
+    if text_of(SOURCE_PORT, "HSET old a 1 b 2 c 3", "HEXPIRE old 600 FIELDS 1 a") != "1":
+        print("  this source has no TTLs of fields")
+        return
+    ask(SOURCE_PORT, *(f"HSET large {it} 1" for it in range(3000)))
+    ask(SOURCE_PORT, *(f"HPEXPIRE large {it * 1000} FIELDS 1 {it}" for it in range(600, 3000)))
+    importer = follow(migration)
+    for key in range(200):
+        ask(SOURCE_PORT, f"HSET {key} brief 1 long 1 plain 1", f"HPEXPIRE {key} {1 + key % 20} FIELDS 1 brief")
+        ask(SOURCE_PORT, f"HEXPIRE {key} 600 FIELDS 2 long plain", f"HPERSIST {key} FIELDS 1 plain")
+    until_copied("EXISTS 199", "1")
+
+    ask(SOURCE_PORT, "HSET late a 1 b 1", "HPEXPIRE late 3000 FIELDS 2 a b")
+    until_copied("HLEN late", "2")
+    importer.send_signal(signal.SIGSTOP)
+    kept = text_of(SOURCE_PORT, "HINCRBY late b 1", "HPERSIST late FIELDS 1 a")
+    until("the expiry in Tandem", 60, lambda: text_of(PORT, "EXISTS late") == "0")
+    importer.send_signal(signal.SIGCONT)
+
+    migration.cut_over(importer)
+    expect(text_of(PORT, "HEXISTS late a"), "1" if kept == "1" else "0", "the field that lost its TTL")
+    for key, field in (("old", "a"), ("large", "600"), ("7", "long")):
+        times = [int(text_of(port, f"HEXPIRETIME {key} FIELDS 1 {field}")) for port in (SOURCE_PORT, PORT)]
+        expect(times[0] > 0 and abs(times[0] - times[1]) <= 1, True, f"the times {times} of {key}")
 
 
 def a_skipped_command_leaves_no_old_value(migration: Migration) -> None:
@@ -347,6 +370,7 @@ SCENARIOS = [
     evicted_keys_return_whole,
     a_wrong_clock_changes_no_ttl,
     skipped_data_refuses_a_cutover,
+    fields_keep_their_ttls,
     a_skipped_command_leaves_no_old_value,
     a_cutover_waits_for_the_errors_of_a_batch,
     functions_are_compared,

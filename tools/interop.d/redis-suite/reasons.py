@@ -16,11 +16,15 @@ REASONS = [
         r"HyperLogLog self test|PFDEBUG|promote from sparse|hll-sparse-max-bytes|sparse encoding stress"
         r"|cache invalidation works|RESTORE can set L[RF]U|^XADD with LIMIT consecutive"
         r"|^XTRIM with LIMIT delete entries|increase dirty|number_of_cached_scripts"
-        r"|total_blocking_keys_on_nokey|^Tracking info is correct|^Test ASYNC flushall",
+        r"|total_blocking_keys_on_nokey|^Tracking info is correct|^Test ASYNC flushall"
+        r"|^expired_fields metric|keys_with_volatile_items tracking|is not replicating|import-mode"
+        # HLEN must count the fields that have expired and are not deleted yet.
+        r"|on expired field|expired field (is removed )?without|^HRANDFIELD - CASE 4|loads expired hash fields"
+        r"|expired during RDB load",
     ),
     (
         "uses a command that Tandem does not have",
-        r"not supported: |n command '|block on waitaof|^CLUSTER RESET|^MIGRATE |\"dump\": no such variable",
+        r"not supported: |n (sub)?command '|block on waitaof|^CLUSTER RESET|^MIGRATE |\"dump\": no such variable",
     ),
     (
         "needs a setting that Tandem does not have or ignores",

@@ -78,7 +78,7 @@ fn the_encodings_of_other_versions_are_read() {
         (&[b"\x0d\x01k", ZIPLIST], "[['a','2']],'type':'hash'"),
         (&[b"\x0e\x01k\x02", ZIPLIST, ZIPLIST], "['a','2','a','2']"),
         (&[b"\x18\x01k", &[0; 8], b"\x01\x00\x01f\x01v"], "[['f','v']]"),
-        (&[b"\x18\x01k", &[0; 8], b"\x01\x01\x01f\x01v"], "it has fields with a TTL"),
+        (&[b"\x18\x01k", &[0; 8], b"\x01\x01\x01f\x01v"], "[['f','v',1]]"),
         (&[b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x01a\x00"], "module type ReJSON-RL"),
         (&[b"\xfd\x01\0\0\0\x00\x01k\x01v"], "note: keys that have expired"),
         (&[b"\x63"], "unknown type 99"),
@@ -105,8 +105,8 @@ fn what_cannot_be_imported_is_named() {
             "'high' in database 16: it is in a database above 15",
             "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",
             "'long' in database 0: it has an element that is longer than value_bytes_max",
-            "'session' in database 0: it has fields with a TTL",
             "note: the functions replace the shared ones",
+            "session={'elements':[['token',",
             "visitors=$'HYLL",
         ],
     );

@@ -51,11 +51,16 @@ pub struct RedisExportArgs {
     /// Read this backup, or the latest point of this archive [default: the running cluster]
     #[arg(long, value_name = "DIR", help_heading = HEADING)]
     backup: Option<PathBuf>,
-    /// The RDB version: 10 for Redis 7.0 and later and for Valkey, or 9 for Redis 5 and 6
-    /// [default: 10]
+    /// The RDB version: 10 for Redis 7.0 and later and for Valkey, or 9 for Redis 5 and 6. A file
+    /// with TTLs of hash fields needs 12 for Redis 7.4, or 80 for Valkey 9 [default: 10]
     #[arg(long, value_name = "N", help_heading = HEADING)]
-    #[arg(value_parser = clap::value_parser!(u8).range(9..=10))]
-    rdb_version: Option<u8>,
+    #[arg(value_parser = rdb_version)]
+    rdb_version: Option<RdbVersion>,
+}
+
+fn rdb_version(text: &str) -> Result<RdbVersion, &'static str> {
+    let all = [RdbVersion::V9, RdbVersion::V10, RdbVersion::V12, RdbVersion::V80];
+    all.into_iter().find(|it| text.parse() == Ok(*it as u8)).ok_or("expected 9, 10, 12 or 80")
 }
 
 #[derive(Debug)]
@@ -97,7 +102,7 @@ impl RedisExportArgs {
             (None, None) if self.backup.is_none() && self.rdb_version.is_none() => return Ok(None),
             (None, None) => return Err("--backup and --rdb-version need --rdb or --to".to_owned()),
         };
-        let version = if self.rdb_version == Some(9) { RdbVersion::V9 } else { RdbVersion::V10 };
+        let version = self.rdb_version.unwrap_or_default();
         let export = RedisExportTask { destination, prefix: prefix.clone(), version };
         Ok(Some(match self.backup {
             Some(directory) => ValidatedTask::local(BackupExportTask { directory, export }),

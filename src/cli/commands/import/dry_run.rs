@@ -3,7 +3,10 @@
 use indicatif::HumanBytes;
 use serde_json::json;
 use tandem_backup::import::{self, ImportOptions};
+use tandem_client::block_on;
+use tandem_config::ClusterLocation;
 use tandem_migration::assess::{self, Assessment};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
 use tandem_protocol::settings::Namespace;
 use tandem_server::Exit;
 
@@ -25,9 +28,24 @@ impl ClientTask for DryRunTask {
         let source = self.0.server.as_ref();
         source.map(|source| context.require_database_of(&source.server)).transpose()?;
         let assessment = source.map(|source| assess::run(&source.server, context.timeout));
-        let Assessment { mut problems, mut notes } = assessment.unwrap_or_default();
+        let Assessment { mut problems, mut notes, evicted_keys } = assessment.unwrap_or_default();
         let preview = import::preview(&context.for_backup(), &self.0)?;
-        if let Some(Namespace { name, options, .. }) = namespaces::selected(context)?
+        let namespace = namespaces::selected(context)?;
+        if evicted_keys > 0 {
+            let evicted = format!("the source has evicted {}", counted(evicted_keys, "key"));
+            match (&namespace, has_cache(context, namespace.as_ref())) {
+                (_, true) => {
+                    notes.push(format!("{evicted}: Tandem evicts only those of its caches"))
+                }
+                (Some(Namespace { name, .. }), false) => problems.push(format!(
+                    "{evicted}, and {name} has no cache; run `tandem namespace set {name} \
+                     --cache-databases LIST`"
+                )),
+                (None, false) => problems
+                    .push(format!("{evicted}, and Tandem evicts only the keys of a [[cache]]")),
+            }
+        }
+        if let Some(Namespace { name, options, .. }) = namespace
             && let Some(size) = options.bytes_max.filter(|size| preview.bytes >= *size)
         {
             let lines = if options.cache_databases.is_empty() { &mut problems } else { &mut notes };
@@ -60,5 +78,19 @@ impl ClientTask for DryRunTask {
         };
         context.print(json, &lines.join("\n"))?;
         Ok(if count == 0 { Exit::Success } else { Exit::Usage })
+    }
+}
+
+/// Only an administrator gets the cluster's settings. Others may have the same in their file.
+fn has_cache(context: &CommandContext, namespace: Option<&Namespace>) -> bool {
+    if let Some(namespace) = namespace {
+        return !namespace.options.cache_databases.is_empty();
+    }
+    let request =
+        context.client.request(ClusterRequest::Settings(SettingsRequest::Show), context.timeout);
+    match (block_on(request), &context.config.location) {
+        (Ok(ClusterAnswer::Settings(report)), _) => !report.current.settings.caches.is_empty(),
+        (_, ClusterLocation::Listed(config)) => !config.cluster_settings().caches.is_empty(),
+        (_, ClusterLocation::Endpoints(_)) => false,
     }
 }

@@ -165,11 +165,12 @@ fn plan(
     Ok(PlannedChange { name, change, differences, generated: None })
 }
 
-fn describe(options: &NamespaceOptions) -> [(&'static str, String); 4] {
+fn describe(options: &NamespaceOptions) -> [(&'static str, String); 5] {
     [
         ("size", options.bytes_max.map_or("none".to_owned(), |bytes| bytes.to_string())),
         ("databases", options.databases.to_string()),
         ("cache_databases", format!("{:?}", Vec::from_iter(&options.cache_databases))),
+        ("cache_policy", options.cache_policy.name().to_owned()),
         ("flush", options.may_flush.to_string()),
     ]
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use tandem_protocol::database::DatabaseNumber;
-use tandem_protocol::settings::{Namespace, NamespaceOptions};
+use tandem_protocol::settings::{EvictionPolicy, Namespace, NamespaceOptions};
 
 #[derive(Debug, clap::Args)]
 pub struct OptionArgs {
@@ -21,6 +21,10 @@ pub struct OptionArgs {
     /// creation, otherwise unchanged]
     #[arg(long, value_name = "LIST", value_parser = databases)]
     cache_databases: Option<BTreeSet<u8>>,
+    /// Which of their keys are evicted first: the least recently used, the same among the keys with
+    /// a TTL, or the next to expire [default: allkeys-lru at creation, otherwise unchanged]
+    #[arg(long, value_name = "POLICY", value_parser = policy())]
+    cache_policy: Option<EvictionPolicy>,
     /// Allow FLUSHALL, and FLUSHDB outside the cache databases [default: on at creation, otherwise
     /// unchanged]
     #[arg(long, value_name = "SWITCH", value_parser = switch())]
@@ -35,6 +39,7 @@ impl OptionArgs {
         self.size.is_none()
             && self.databases.is_none()
             && self.cache_databases.is_none()
+            && self.cache_policy.is_none()
             && self.flush.is_none()
     }
 
@@ -43,6 +48,7 @@ impl OptionArgs {
             bytes_max: self.size.map_or(options.bytes_max, |size| size.0),
             databases: self.databases.unwrap_or(options.databases),
             cache_databases: self.cache_databases.clone().unwrap_or(options.cache_databases),
+            cache_policy: self.cache_policy.unwrap_or(options.cache_policy),
             may_flush: self.flush.unwrap_or(options.may_flush),
             ..options
         }
@@ -51,6 +57,11 @@ impl OptionArgs {
 
 pub fn switch() -> impl TypedValueParser<Value = bool> {
     PossibleValuesParser::new(["on", "off"]).map(|word| word == "on")
+}
+
+fn policy() -> impl TypedValueParser<Value = EvictionPolicy> {
+    let names = PossibleValuesParser::new(EvictionPolicy::ALL.map(EvictionPolicy::name));
+    names.map(|name| EvictionPolicy::named(&name).unwrap_or_default())
 }
 
 pub fn name(text: &str) -> Result<String, String> {

@@ -155,6 +155,8 @@ pub(super) enum StepObstacle {
     Pages(Vec<PageNumber>),
     /// The operation reads more than its limits allow.
     Limits,
+    /// The operation needs the time of the TTL clock.
+    Time,
 }
 
 impl PageSource for BufferedKey {
@@ -414,11 +416,13 @@ impl BufferedKey {
                 Err(StepObstacle::Limits)
             }
             Err(StepError::Stopped(Stop::TooLarge)) => Ok(StepResult::TooLong),
+            Err(StepError::Paused) => Err(StepObstacle::Time),
             Err(_) => Ok(StepResult::Corrupt),
         }
     }
 
-    /// Runs an operation on the pages that the transaction has read or changed.
+    /// Runs an operation on the pages that the transaction has read or changed. It is `Paused` only
+    /// if it lacks its time.
     fn execute(
         &self,
         operation: &EncodedOperation,
@@ -436,6 +440,9 @@ impl BufferedKey {
             Some(Some(collection)) => continue_collection(collection.clone(), operation)?,
             _ => start_operation(self, operation)?,
         };
+        if execution.operation().needs_time() {
+            return Err(StepError::Paused);
+        }
         if open.is_some() {
             execution.allow_open();
         }

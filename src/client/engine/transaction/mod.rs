@@ -19,6 +19,7 @@ mod reservation;
 pub(crate) mod retry;
 mod single_set;
 pub(crate) mod steps;
+mod ttl_clock;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -40,10 +41,11 @@ use self::memory::TransactionMemory;
 use self::reads::{KeyReader, KeyReads, ReadTally};
 use self::reservation::KeyReservation;
 use self::steps::ReserveUse;
+use self::ttl_clock::TtlClockEstimate;
 use super::batches::BatchOutcome;
 use super::staged;
 use crate::Commit;
-use crate::api::error::{Error, ErrorKind, describe};
+use crate::api::error::{Error, describe};
 use crate::api::handle::Session;
 use crate::compat::NotDone;
 use crate::engine::{Engine, EngineError, Result};
@@ -90,6 +92,7 @@ pub struct BufferedTransaction {
     /// The latest collection that has changed, if its changes are not encoded yet.
     open: Option<(Key, Arc<OpenCollection>)>,
     keeps_collections_open: bool,
+    ttl_clock: Option<TtlClockEstimate>,
     /// The number of the current one among the transactions that share this commit (rule 58).
     merged: u32,
 }
@@ -148,6 +151,7 @@ impl Engine<'_> {
             reserve: ReserveUse::default(),
             open: None,
             keeps_collections_open: false,
+            ttl_clock: None,
             merged: 0,
         }
     }
@@ -412,8 +416,7 @@ impl BufferedTransaction {
         }
         let mut outcome = self.execute(&batch, is_large).await;
         // A full server or namespace still lets consumers drain a queue (rule 16).
-        let is_full = |kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-        if outcome.as_ref().is_err_and(|error| is_full(error.kind()))
+        if outcome.as_ref().is_err_and(EngineError::is_full)
             && let Some(draining) = self.as_draining(&batch)
         {
             outcome = Box::pin(self.execute(&draining, is_large)).await;

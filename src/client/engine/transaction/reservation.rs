@@ -57,16 +57,16 @@ impl KeyReservation {
     }
 
     /// Marks the batch of each key set as the transaction's last. A commit without writes keeps its
-    /// keys, because it may check them twice (rule 41).
+    /// keys, because it may check them twice (rule 41). Without a mark, it would wait for its own
+    /// reservation once a key has reached its deadline.
     pub(super) fn end_with(&self, commit: &mut Batch) {
-        if commit.steps.is_empty() {
-            return;
-        }
+        let usage =
+            if commit.steps.is_empty() { ReservationUse::Keep } else { ReservationUse::End };
         let keys = commit.conditions.iter().map(|condition| &condition.key);
         let written = commit.steps.iter().filter(|step| step.writes_key()).map(|step| &step.key);
         let by_set: BTreeMap<_, _> =
             written.chain(keys).map(|key| (self.partitioner.key_set(key), key)).collect();
-        let requires = Requirement::Reserved(self.reservation, ReservationUse::End);
+        let requires = Requirement::Reserved(self.reservation, usage);
         let marks = Vec::from_iter(
             by_set
                 .into_values()
@@ -87,7 +87,7 @@ impl KeyReservation {
         let marks = commit
             .conditions
             .iter()
-            .take_while(|it| matches!(it.requires, Requirement::Reserved(..)));
+            .take_while(|it| matches!(it.requires, Requirement::Reserved(_, ReservationUse::End)));
         marks.for_each(|mark| self.claims.forget(self.partitioner.key_set(&mark.key)));
     }
 }

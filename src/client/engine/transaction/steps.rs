@@ -23,6 +23,7 @@ use tandem_session::session::NotDoneReason;
 
 use super::buffer::{BufferedKey, ITEM_OVERHEAD_BYTES, ReadSource, StepObstacle};
 use super::hints::{HINTED_KEYS_MAX, PageHint};
+use super::ttl_clock::TtlClockEstimate;
 use super::{BufferedTransaction, reads, reservation};
 use crate::api::answers::{ErrorContext, Item};
 use crate::api::error::{Error, ErrorKind, describe};
@@ -42,12 +43,20 @@ pub enum MissingData {
     Key(Key),
     /// A string whose metadata the transaction has.
     Value(Key),
-    /// Pages, and the operation that may then need further ones.
-    Pages(Key, Vec<PageNumber>, PageHint),
+    Pages {
+        key: Key,
+        numbers: Vec<PageNumber>,
+        /// The pages after this many are read ahead.
+        required: usize,
+        /// The operation that may then need further ones.
+        hint: PageHint,
+    },
     /// So many bytes of the client's memory pool, in addition to the transaction's data.
     Memory(usize),
     /// Higher limits on the result of an operation.
     Limits,
+    /// A reading of the TTL clock, from the primary of this key.
+    Time(Key),
 }
 
 /// A key that a transaction has written.
@@ -193,7 +202,18 @@ impl BufferedTransaction {
                 Ok(result)
             }
             Err(StepObstacle::Limits) => Err(MissingData::Limits),
+            Err(StepObstacle::Time) => {
+                let now = self.ttl_clock.ok_or_else(|| MissingData::Time(key.clone()))?.now();
+                let StepAction::Collection(encoded) = action else {
+                    return Ok(StepResult::Corrupt);
+                };
+                let Some(mut operation) = encoded.decode() else { return Ok(StepResult::Corrupt) };
+                // The commit sends this operation, so that the primary makes the same change.
+                operation.set_time(now);
+                self.try_step(&Step::collection(key.clone(), &operation))
+            }
             Err(StepObstacle::Pages(mut pages)) => {
+                let required = pages.len();
                 if step.is_write() && !step.stores() {
                     buffered.add_following_pages(&mut pages);
                 }
@@ -206,7 +226,7 @@ impl BufferedTransaction {
                 if let (StepAction::Collection(operation), [_]) = (action, &pages[..]) {
                     hint.note(operation);
                 }
-                Err(MissingData::Pages(key.clone(), pages, hint))
+                Err(MissingData::Pages { key: key.clone(), numbers: pages, required, hint })
             }
         }
     }
@@ -236,20 +256,33 @@ impl BufferedTransaction {
     /// second case the transaction `is_stale`, and its commit is a conflict.
     pub fn fetch<'a>(&'a mut self, missing: &'a MissingData) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (key, numbers, hint) = match missing {
+            let (key, numbers, required, hint) = match missing {
                 MissingData::Key(key) => {
                     return self.read_in_advance(std::slice::from_ref(key)).await;
                 }
                 MissingData::Value(key) => return self.read_again(key).await,
-                MissingData::Pages(key, numbers, hint) => (key, numbers, hint),
+                MissingData::Pages { key, numbers, required, hint } => {
+                    (key, numbers, *required, hint)
+                }
                 MissingData::Memory(bytes) => return self.grow(*bytes).await,
                 MissingData::Limits => return self.raise_collection_limits(),
+                MissingData::Time(key) => {
+                    self.ttl_clock = Some(TtlClockEstimate::read(&self.session, key).await?);
+                    return Ok(());
+                }
             };
             let source = self.keys.get_mut(key).and_then(|it| it.page_source(key));
             let source =
                 source.and_then(|(source, read)| Some((source.clone(), read.item.clone()?)));
             let Some((source, header)) = source else { return Ok(()) };
-            let Some(pages) = self.read_all_pages(&source, &header, numbers, hint).await? else {
+            let mut pages = self.read_all_pages(&source, &header, numbers, hint).await;
+            // A damaged page fails only the operations that use it (docs/damage.md).
+            if required < numbers.len()
+                && pages.as_ref().is_err_and(|it| it.kind() == ErrorKind::DataLost)
+            {
+                pages = self.read_all_pages(&source, &header, &numbers[..required], hint).await;
+            }
+            let Some(pages) = pages? else {
                 return Err(conflict(self.stale.insert(source)).into());
             };
             if let Some((_, read)) = self.keys.get_mut(key).and_then(|it| it.page_source(key)) {

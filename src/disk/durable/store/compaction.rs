@@ -62,6 +62,10 @@ impl CompactionLock {
         Some(running)
     }
 
+    pub fn is_running(&self) -> bool {
+        matches!(self.running.try_lock(), Err(TryLockError::WouldBlock))
+    }
+
     /// Returns `None`, after a short sleep, if another thread is compacting.
     pub fn try_begin(&self) -> Option<MutexGuard<'_, ()>> {
         match self.running.try_lock() {

@@ -341,6 +341,8 @@ impl BaseStore for FjallStore {
     }
 
     fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
+        // The next checkpoint tries again, and a full disk must not prevent this one.
+        let _ = crate::features::mark_field_ttls(&self.path);
         let disk = files::usage(&self.path).map_err(io)?;
         self.change_files.save(changes, meta, ChangeBudget::of(self.bytes(), disk), clock::now());
         self.despite_damage(None, || self.write_checkpoint(changes, meta))
@@ -364,6 +366,14 @@ impl BaseStore for FjallStore {
 
     fn bytes(&self) -> u64 {
         self.read(|view| Ok(view.bytes())).unwrap_or_default()
+    }
+
+    fn compaction_bytes(&self) -> u64 {
+        if !self.compactions.is_running() {
+            return 0;
+        }
+        let stored = self.bytes();
+        files::held(&self.path).unwrap_or(0).saturating_sub(stored)
     }
 
     fn merge(&self) -> Result<(), BaseStoreError> {

@@ -11,7 +11,7 @@ use crate::message::{
     FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FORMAT_2, FEATURE_FORMAT_3,
     FEATURE_LARGE_TRANSACTIONS, FEATURE_NAMESPACES, FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS,
     FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB, FormatStatus, PeerMessage,
-    Registration, SettingsRequest, SidecarRequest, ToMeta,
+    Registration, SidecarRequest, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -110,8 +110,10 @@ pub fn is_known_request(features: u64, request: &ClusterRequest) -> bool {
         ClusterRequest::Sidecar(SidecarRequest::ChannelDatabase { .. }) => {
             features & FEATURE_CHANNEL_DATABASES != 0
         }
+        ClusterRequest::Settings(request) if request.is_after_0_2_0() => {
+            features & FEATURE_NAMESPACES != 0
+        }
         ClusterRequest::Namespaces(_)
-        | ClusterRequest::Settings(SettingsRequest::Namespace(_))
         | ClusterRequest::Sidecar(SidecarRequest::Namespaces { .. }) => {
             features & FEATURE_NAMESPACES != 0
         }

@@ -185,7 +185,7 @@ impl GeoSearch {
             }
             ("bypolygon", _) if is_new => {
                 return Err(RespReply::error(
-                    "ERR BYPOLYGON is not supported; use BYBOX, and filter the result",
+                    "ERR syntax error (Tandem does not have BYPOLYGON; use BYBOX)",
                 ));
             }
             _ => return Err(syntax_error()),

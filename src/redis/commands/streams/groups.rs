@@ -7,7 +7,7 @@ use super::format::StreamFormat;
 use super::ids::{exact_id, id_or_extreme};
 use super::{EXISTENCE_CHECK, now, refuse_after, single};
 use crate::commands::parsed::ParsedCommand;
-use crate::commands::{ParseResult, invalid_options, is_keyword, number, quoted, wrong_arity};
+use crate::commands::{ParseResult, invalid_options, is_keyword, number, unknown_subcommand};
 use crate::resp::reply::RespReply;
 
 /// The entries that `XINFO STREAM FULL` lists without a `COUNT`.
@@ -41,16 +41,6 @@ const XINFO_HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-/// The error for arguments that match no subcommand. `known` has the names of the subcommands.
-fn no_match(command: &str, known: &[&str], subcommand: &[u8]) -> RespReply {
-    if let Some(name) = known.iter().find(|it| is_keyword(subcommand, it)) {
-        return wrong_arity(&format!("{command}|{name}"));
-    }
-    let name = quoted(subcommand);
-    let command = command.to_uppercase();
-    RespReply::error(format!("ERR unknown subcommand '{name}'. Try {command} HELP."))
-}
-
 pub(super) fn xgroup(args: &[Bytes]) -> ParseResult {
     let is = |name| is_keyword(&args[1], name);
     let operation = match &args[2..] {
@@ -67,7 +57,7 @@ pub(super) fn xgroup(args: &[Bytes]) -> ParseResult {
         }
         _ => {
             let known = ["create", "createconsumer", "delconsumer", "destroy", "help", "setid"];
-            return Err(no_match("xgroup", &known, &args[1]));
+            return Err(unknown_subcommand("xgroup", &args[1], &known));
         }
     };
     single(&args[2], operation, StreamFormat::Group)
@@ -134,7 +124,7 @@ pub(super) fn xinfo(args: &[Bytes]) -> ParseResult {
             Ok(count) => single(key, StreamOperation::FullInfo { count }, StreamFormat::FullInfo),
             Err(error) => refuse_after(key, EXISTENCE_CHECK, format, error),
         },
-        _ => Err(no_match("xinfo", &["consumers", "groups", "help", "stream"], &args[1])),
+        _ => Err(unknown_subcommand("xinfo", &args[1], &["consumers", "groups", "help", "stream"])),
     }
 }
 

@@ -7,6 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use tandem_client::Operation;
 use tandem_protocol::collections::{ValueKind, glob};
 use tandem_protocol::database::Database;
+use tandem_protocol::settings::EvictionPolicy;
 use tandem_protocol::types::Key;
 
 use self::database_range::{DatabaseRange, RangePageSize};
@@ -220,7 +221,10 @@ pub(super) fn check_may_run(
     let may_flush = runner.cluster.user().namespace.read().as_ref().map(|namespace| {
         namespace.may_flush
             || *command == KeyspaceCommand::DeleteDatabase
-                && namespace.cache_databases.contains(&database.index())
+                // With this policy, the database also has keys that must be kept.
+                && namespace
+                    .policy_of(database.index())
+                    .is_some_and(|policy| policy != EvictionPolicy::VolatileLru)
     });
     let remedy = match command {
         KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase

@@ -103,7 +103,14 @@ impl CommandRunner {
                 }
             }
         };
-        Ok(match outcome? {
+        let outcome = match outcome {
+            Ok(outcome) => outcome,
+            Err(error) if error.is_full() => {
+                Box::pin(self.execute_in_reserve(batch(), error)).await?
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(match outcome {
             BatchOutcome::Committed { mut results, .. } => {
                 let operations = commands.iter().flat_map(ParsedCommand::operations);
                 LeaseTtlResolver::default().resolve(&self.session, operations, &mut results).await;

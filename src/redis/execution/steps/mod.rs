@@ -4,3 +4,4 @@ mod batches;
 pub mod coalescing;
 pub mod lease_ttls;
 pub mod reads;
+pub mod reserve;

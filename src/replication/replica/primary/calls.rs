@@ -2,17 +2,16 @@
 //!
 //! Every call is idempotent, and its cause is in the replicated state. A call that fails is simply
 //! forgotten: housekeeping, or the next primary, finds the cause again and repeats the call.
+//! A query that fails goes to the next member of its key set, which forwards it (rule 39).
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Command, TransactionNonce};
-use tandem_protocol::time::{Span, Time};
+use tandem_protocol::message::{Command, Reply, TransactionNonce};
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Member};
 
-use crate::effect::{CallToken, WorkerEffect};
+use crate::effect::{CALL_TIMEOUT, CallToken, WorkerEffect};
 use crate::replica::ReplicaContext;
-
-const CALL_TIMEOUT: Span = Span::from_millis(1_000);
 
 /// Why a call was made. Only the latest call of each purpose gets its reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -31,19 +30,25 @@ pub enum CallPurpose {
 
 /// The calls in flight.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct OutgoingCalls(BTreeMap<CallPurpose, OutgoingCall>);
+pub struct OutgoingCalls {
+    in_flight: BTreeMap<CallPurpose, OutgoingCall>,
+    /// The member that gets the queries for a key set, after one has failed.
+    relays: BTreeMap<KeySet, Member>,
+}
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 struct OutgoingCall {
     token: CallToken,
     set: KeySet,
-    to: Member,
+    primary: Member,
+    /// The member to try if this query fails.
+    next_route: Option<Member>,
     deadline: Time,
 }
 
 impl OutgoingCalls {
     pub fn is_in_flight(&self, purpose: CallPurpose) -> bool {
-        self.0.contains_key(&purpose)
+        self.in_flight.contains_key(&purpose)
     }
 
     /// Sends `command` to the primary of its key set, if the view has one.
@@ -55,26 +60,44 @@ impl OutgoingCalls {
         command: Command,
     ) {
         let set = command.set_in(ctx.view.spread());
-        let Some(to) = ctx.view.configuration(set).map(|it| it.primary) else { return };
+        let Some(configuration) = ctx.view.configuration(set) else { return };
+        let primary = configuration.primary;
+        let is_query = matches!(purpose, CallPurpose::Query(_));
+        let relays = configuration.secondaries.iter().filter(|it| is_query && **it != ctx.me);
+        let chosen = self.relays.get(&set);
+        let mut remaining = relays.clone().skip_while(|relay| Some(*relay) != chosen);
+        let (to, next_route) = match remaining.next() {
+            Some(&relay) => (relay, Some(*remaining.next().unwrap_or(&primary))),
+            None => (primary, relays.copied().next()),
+        };
         let Some((_, address)) = ctx.view.server(to.server).and_then(|it| it.address(set)) else {
             return;
         };
-        let token = ctx.counters.next_call();
-        self.0.insert(purpose, OutgoingCall { token, set, to, deadline: ctx.now + CALL_TIMEOUT });
+        let (token, deadline) = (ctx.counters.next_call(), ctx.now + CALL_TIMEOUT);
+        self.in_flight.insert(purpose, OutgoingCall { token, set, primary, next_route, deadline });
         ctx.effect(WorkerEffect::Call { from, to, address, token, command });
     }
 
     /// Forgets the calls that have timed out, and those to a primary that was replaced.
     pub fn expire(&mut self, ctx: &ReplicaContext<'_>) {
-        let is_primary = |call: &OutgoingCall| {
-            ctx.view.configuration(call.set).is_some_and(|it| it.primary == call.to)
-        };
-        self.0.retain(|_, call| call.deadline > ctx.now && is_primary(call));
+        self.in_flight.retain(|_, call| {
+            if ctx.view.configuration(call.set).is_none_or(|it| it.primary != call.primary) {
+                self.relays.remove(&call.set);
+                return false;
+            }
+            if call.deadline <= ctx.now {
+                self.relays.extend(call.next_route.map(|member| (call.set, member)));
+            }
+            call.deadline > ctx.now
+        });
     }
 
-    pub fn finish(&mut self, token: CallToken) -> Option<CallPurpose> {
-        let (&purpose, _) = self.0.iter().find(|(_, call)| call.token == token)?;
-        self.0.remove(&purpose);
+    pub fn finish(&mut self, token: CallToken, reply: &Reply) -> Option<CallPurpose> {
+        let (purpose, call) =
+            self.in_flight.extract_if(.., |_, call| call.token == token).next()?;
+        if matches!(reply, Reply::Refused(_)) && self.relays.contains_key(&call.set) {
+            self.relays.extend(call.next_route.map(|member| (call.set, member)));
+        }
         Some(purpose)
     }
 }

@@ -3,6 +3,9 @@
 //! An expiry is an ordinary log entry without an origin, so no follower expires anything on its
 //! own. The worker's `ExpiryScheduler` gives this key set a turn when something is due.
 
+use std::collections::{BTreeSet, VecDeque};
+
+use tandem_protocol::collections::sorted_set::needs_sweep;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row};
 use tandem_protocol::system::{IndexEntry, SYSTEM_PREFIX, TTL_INDEX_PREFIX, is_index};
@@ -11,7 +14,7 @@ use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry, Value
 
 use super::leases::LeaseTable;
 use super::requests::{PendingStoreRead, PendingStoreReads};
-use super::task::{IndexPurpose, Job, KeyLocks, Tasks};
+use super::task::{IndexPurpose, Job, KeyLocks, KeyUpkeep, Tasks};
 use crate::effect::{PageLimits, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -29,6 +32,13 @@ const LARGE_PAGE_ROWS: usize = 32;
 /// One page of the indexes is checked for every this many pages that are added, and for every page
 /// of which more than this fraction was stale.
 const GARBAGE_RATIO: usize = 4;
+
+/// A row that the expiry of fields changes counts as this many keys, because it is a whole page.
+const PAGE_COST: usize = 4;
+
+/// The most sorted sets that wait for a sweep. A further one, like all after a failover, waits for
+/// its next write.
+const SWEEPS_MAX: usize = 1_024;
 
 /// The primary's position in the TTL index, and in its search for stale index rows.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -51,6 +61,12 @@ pub struct ExpiryProgress {
     /// The turn that is requested from the scheduler.
     scheduled: Option<Time>,
     last_turn: Time,
+    /// The hashes whose fields are due (rule 85). The index is not read until they have had a turn.
+    pub hashes: VecDeque<Key>,
+    /// The rows that this turn has changed in hashes.
+    hash_rows: usize,
+    /// The sorted sets with many stale index entries (rule 53).
+    sweeps: BTreeSet<Key>,
 }
 
 impl ExpiryProgress {
@@ -60,8 +76,63 @@ impl ExpiryProgress {
         self.added = Some(Expiry(0));
     }
 
+    /// The index has a row with this deadline, possibly before the cursor.
+    pub fn note_deadline(&mut self, deadline: Expiry) {
+        self.added = Some(self.added.map_or(deadline, |it| it.min(deadline)));
+    }
+
     fn next_deadline(&self) -> Option<Expiry> {
-        self.next.into_iter().chain(self.added).min()
+        let hashes = self.hashes.front().map(|_| Expiry(0));
+        self.next.into_iter().chain(self.added).chain(hashes).min()
+    }
+
+    /// The entry `op` will change `rows` rows of a hash.
+    pub fn on_fields_deleted(
+        &mut self,
+        set: KeySet,
+        ctx: &mut ReplicaContext<'_>,
+        rows: usize,
+        op: Op,
+    ) {
+        if PAGE_COST * (self.hash_rows + rows) >= LARGE_PAGE_ROWS {
+            ctx.pending.expiry.on_large_page_started(set, ctx.now);
+            self.large_page = Some(op);
+        }
+    }
+
+    /// Starts the next hash, unless the turn has done the work of a page of keys. The work of a
+    /// hash is not known in advance.
+    pub fn on_hash_done(&mut self, ctx: &mut ReplicaContext<'_>, rows: usize, tasks: &mut Tasks) {
+        ctx.pending.expiry.charge(ctx.now, PAGE_COST * rows.max(1));
+        self.hash_rows += rows.max(1);
+        if self.hash_rows <= ctx.limits.index_page_rows_max as usize
+            && let Some(key) = self.hashes.pop_front()
+        {
+            tasks.schedule(KeyUpkeep::EXPIRE_FIELDS, &key);
+        }
+    }
+
+    /// Returns false if no hash is due.
+    pub fn start_hashes(&mut self, ctx: &mut ReplicaContext<'_>, tasks: &mut Tasks) -> bool {
+        if self.hashes.is_empty() {
+            return false;
+        }
+        self.is_behind = true;
+        self.on_hash_done(ctx, 0, tasks);
+        true
+    }
+
+    pub fn note_sweep(&mut self, key: &Key) {
+        if self.sweeps.len() < SWEEPS_MAX {
+            self.sweeps.insert(Key::copy_from_slice(key));
+        }
+    }
+
+    /// Each turn takes one step in one sorted set.
+    pub fn start_sweep(&mut self, tasks: &mut Tasks) {
+        if let Some(key) = self.sweeps.pop_first() {
+            tasks.schedule(KeyUpkeep::SweepIndex, &key);
+        }
     }
 
     fn has_garbage(&self, ctx: &ReplicaContext<'_>) -> bool {
@@ -98,9 +169,16 @@ impl ExpiryProgress {
             ctx.pending.expiry.on_page_committed(set);
         }
         for change in entry.changes() {
+            if change.value.is_some_and(|header| needs_sweep(change.kind, header)) {
+                self.note_sweep(change.key);
+            }
             if let Some(deadline) = change.expiration.deadline() {
-                self.added = Some(self.added.map_or(deadline, |it| it.min(deadline)));
+                self.note_deadline(deadline);
             } else if is_index(change.key) {
+                // The deadline of a hash's fields is only in this row.
+                if let Some(deadline) = change.value.and_then(|_| deadline_of(change.key)) {
+                    self.note_deadline(deadline);
+                }
                 let step = if change.value.is_some() { 1 } else { -1 };
                 self.unchecked_rows = self.unchecked_rows.saturating_add_signed(step);
             }
@@ -117,7 +195,7 @@ impl ExpiryProgress {
     ) {
         let Some(clock) = ctx.clock.filter(|_| !self.is_reading) else { return };
         let remaining_ms = match self.next_expiry(state, leases) {
-            _ if is_evicting || self.has_garbage(ctx) => 0,
+            _ if is_evicting || self.has_garbage(ctx) || !self.sweeps.is_empty() => 0,
             Some(deadline) => deadline.0.saturating_sub(clock.time.0),
             None => return,
         };
@@ -136,6 +214,7 @@ impl ExpiryProgress {
         self.scheduled = None;
         self.last_turn = now;
         self.is_behind = false;
+        self.hash_rows = 0;
         !self.is_reading
     }
 
@@ -184,7 +263,6 @@ impl ExpiryProgress {
         locks: &KeyLocks,
     ) {
         let now = ctx.ttl_time();
-        let deadline_of = |key: &Key| IndexEntry::decode(key, &Value::new())?.expiration.deadline();
         let due = rows.partition_point(|row| deadline_of(&row.key) <= Some(now));
         self.is_reading = false;
         self.due_rows = due as u32;
@@ -226,4 +304,8 @@ impl ExpiryProgress {
             tasks.enqueue(Job::Index(entries, IndexPurpose::CollectGarbage));
         }
     }
+}
+
+fn deadline_of(index_row: &Key) -> Option<Expiry> {
+    IndexEntry::decode(index_row, &Value::new())?.expiration.deadline()
 }

@@ -11,12 +11,15 @@ use tandem_protocol::message::{
     BatchRole, Command, LeaseAction, Outcome, ReadConsistency, Refusal, Reply, Request, SizeLimits,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, LeaseId, StoredValue, ValueKind, length_of};
+use tandem_protocol::row::{
+    Expiration, LeaseId, StoredValue, ValueKind, length_of, next_field_deadline,
+};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Revision, Value};
 
 use super::Primary;
 use super::evaluate::UnchangedOutcome;
+use super::eviction::note_use;
 use super::leases::LeaseTable;
 use super::requests::{
     PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind, ScanProgress, UnansweredRequests,
@@ -139,11 +142,17 @@ impl Primary {
             }
             Some(PendingStoreRead::Point { handle, kind, deadline, started_at }) => {
                 let found = with_deadline(found, state.expiries.of(&key));
-                let expiry = found.as_ref().and_then(|it| it.expiration.deadline());
+                let expiry = found.as_ref().and_then(|found| {
+                    let fields = next_field_deadline(found.kind, &found.value);
+                    found.expiration.deadline().into_iter().chain(fields).min()
+                });
                 // A slow store may return a later state. The position must cover it, so that the
                 // client's next follower read does not go back in time (rule 18).
                 let has_position = found.is_some() || state.log.committed() == started_at;
                 if has_position && expiry.is_none_or(|it| it > ctx.ttl_time()) {
+                    if found.is_some() {
+                        note_use(state, ctx, &key);
+                    }
                     let revision = found.as_ref().map(|it| it.revision).unwrap_or_default();
                     let position = state.position_of_read(started_at, revision);
                     return ctx.reply(handle, self.point_reply(ctx, kind, position, found));

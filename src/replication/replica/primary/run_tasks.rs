@@ -4,6 +4,7 @@ use tandem_protocol::message::{Command, DeclineReason, Outcome, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
+use super::eviction::note_use;
 use super::requests::{QueuedRequest, UnansweredRequests};
 use super::task::{Job, LoadState, SliceDecision, Task, Ticket};
 use crate::replica::state::ReplicaState;
@@ -120,7 +121,12 @@ impl Primary {
 
     /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them
     /// first.
-    fn load(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, mut task: Task) {
+    pub(super) fn load(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut task: Task,
+    ) {
         if self.puts_must_read(ctx) {
             task.rows.require_metadata();
         }
@@ -135,6 +141,11 @@ impl Primary {
     }
 
     fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
+        if task.job.request().is_some() {
+            for row in task.rows.as_slice().iter().filter(|row| row.state.is_some()) {
+                note_use(state, ctx, &row.key);
+            }
+        }
         let locks = self.tables.transactions.locks();
         let UnansweredRequests { tasks, reservations, .. } = &mut self.requests;
         if let Some(task) = tasks.on_loaded(state, ctx, task, locks, reservations) {
@@ -165,8 +176,10 @@ impl Primary {
         if let Some(queued) = task.job.request().filter(|_| task.is_canceled) {
             state.reply_executed(ctx, queued.handle, Outcome::LockConflict);
         } else if let LoadState::TooLarge(fitting_rows) = loaded {
-            if let Job::Request(queued) = task.job {
-                self.shorten_read(state, ctx, queued, fitting_rows);
+            match task.job {
+                Job::Request(queued) => self.shorten_read(state, ctx, queued, fitting_rows),
+                Job::Upkeep(_, key) => self.retry_field_expiry(state, ctx, key),
+                Job::Index(..) | Job::Evict(_) | Job::Purge(_) => {}
             }
         } else if let LoadState::Damaged(key) = loaded {
             self.fail_task(ctx, task, &key);

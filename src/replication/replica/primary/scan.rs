@@ -194,7 +194,7 @@ impl Primary {
                 self.schedule_expiry(state, ctx);
             }
             Some(PendingStoreRead::EvictionCandidates) => {
-                self.eviction.on_read(ctx, &records, through);
+                self.eviction.on_read(state, ctx, &records, through);
                 self.schedule_expiry(state, ctx);
             }
             Some(PendingStoreRead::NamespaceKeys) => {

@@ -86,8 +86,10 @@ impl Primary {
         let keyspace = command.batch.keys().next().map(|it| Keyspace::of(it)).unwrap_or_default();
         let progress = BatchProgress { has_started: true, ..BatchProgress::new(start, &queued) };
         let loaded_rows = rows.as_slice().len();
-        let ticket =
-            self.requests.tasks.latch(Task::suspended(queued, rows, progress), loaded_rows);
+        let ticket = self
+            .requests
+            .tasks
+            .latch(Task::suspended(Job::Request(queued), rows, progress), loaded_rows);
         let number = ctx.counters.next_script();
         let run = ScriptRun { set: state.set, ticket: ticket.0, number, client, keyspace };
         self.script_task(ticket).2.script = Some(Box::new(ScriptProgress {
@@ -97,6 +99,7 @@ impl Primary {
             bytes: 0,
             transaction: 0,
             may_have_expired: false,
+            added_keys: Vec::new(),
             boundaries: Vec::new(),
             new_keys: Vec::new(),
             copies: Vec::new(),
@@ -175,6 +178,7 @@ impl Primary {
             progress.start.clock = ctx.clock;
         }
         script.boundaries.extend(boundaries);
+        script.added_keys.extend(new_keys.iter().cloned());
         script.new_keys.extend(new_keys.iter().filter(|_| may_predict).cloned());
         batch.steps.extend(added.steps);
         (script.awaits_executor, script.may_have_expired) =

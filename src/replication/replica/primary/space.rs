@@ -4,6 +4,7 @@
 //!   caches are evicted ---> soft ---> high: caches cannot grow ---> hard: only consumers can
 //! ```
 
+use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::message::{
     Action, Batch, BatchRole, Command, Refusal, Step, StepAction, Update,
 };
@@ -14,6 +15,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, ServerId};
 
 use super::progress::Followers;
+use super::task::{TaskRow, TaskRows};
 use crate::replica::ReplicaContext;
 use crate::replica::state::INTENT_COPIES;
 use crate::space_claims::BURST_BYTES_MIN;
@@ -89,6 +91,26 @@ pub fn check_intent_space(
     let needed = (INTENT_COPIES * bytes) as u64;
     let short = own.into_iter().chain(others).find(|&(_, free)| usable(free) < needed);
     short.map_or(Ok(()), |(server, _)| Err(Refusal::Full { server }))
+}
+
+/// Checks a batch whose steps have run on `rows`. Scripts that clean up often log an event too.
+///
+/// # Errors
+/// It adds more than it frees, in a namespace that has used its reserve (rule 84).
+pub fn check_namespace_reserve(
+    ctx: &ReplicaContext<'_>,
+    batch: &Batch,
+    rows: &TaskRows,
+) -> Result<(), Refusal> {
+    let exhausted = &ctx.policy.exhausted_namespaces;
+    if exhausted.is_empty() || !batch.is_draining() {
+        return Ok(());
+    }
+    let is_limited = |row: &&TaskRow| {
+        NamespacePrefix::split(&row.key).is_some_and(|(prefix, _)| exhausted.contains(&prefix))
+    };
+    let growth: i64 = rows.as_slice().iter().filter(is_limited).map(TaskRow::growth).sum();
+    if growth > 0 { Err(Refusal::QuotaExceeded) } else { Ok(()) }
 }
 
 /// Checks a write on a full server that replaces a value by one of `bytes`, which is no longer. The

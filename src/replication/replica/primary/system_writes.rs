@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::{
-    BatchCommand, BatchRole, Decision, Outcome, Reply, ReservationUse, Resolution, TransactionId,
-    TransactionNonce,
+    BatchCommand, BatchRole, Decision, Outcome, Refusal, Reply, ReservationUse, Resolution,
+    TransactionId, TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
@@ -31,7 +31,8 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
     ) {
         self.calls.expire(ctx);
-        self.tables.transactions.query_intents(state, ctx, &mut self.calls);
+        let is_awaited = |key: &Key| self.requests.tasks.is_awaited(key);
+        self.tables.transactions.query_intents(state, ctx, &mut self.calls, is_awaited);
         if let Some(pages) = self.tables.transactions.start_round(ctx.now) {
             for deletes in pages {
                 if self.can_append(state, ctx) {
@@ -53,7 +54,7 @@ impl Primary {
         token: CallToken,
         reply: Reply,
     ) {
-        let Some(purpose) = self.calls.finish(token) else { return };
+        let Some(purpose) = self.calls.finish(token, &reply) else { return };
         let Reply::Executed { position, outcome } = reply else { return };
         match (purpose, outcome) {
             (CallPurpose::Query(nonce), outcome) => {
@@ -182,7 +183,7 @@ impl Primary {
             // Only the `Resolve` of the record key set's next round names the last part.
             Outcome::Committed { .. } if self.tables.transactions.may_lack_parts(nonce) => return,
             Outcome::Committed { record } => {
-                self.dismiss_waiting_prepares(state, ctx);
+                self.dismiss_waiting_prepares(ctx, nonce);
                 self.resolve(state, ctx, nonce, Some(record));
             }
             Outcome::Aborted => {
@@ -190,7 +191,7 @@ impl Primary {
                     let record_set = id.record_set;
                     ctx.note(WorkerEvent::IntentOutlivedLossEpoch { set: state.set, record_set });
                 }
-                self.dismiss_waiting_prepares(state, ctx);
+                self.dismiss_waiting_prepares(ctx, nonce);
                 self.resolve(state, ctx, nonce, None);
             }
             _ => return,
@@ -199,16 +200,19 @@ impl Primary {
     }
 
     /// The host of a silent coordinator may have had others. Their prepares would get the locks one
-    /// after the other, and each would keep them for its timeout. Only live coordinators retry.
-    fn dismiss_waiting_prepares(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+    /// after the other, and each would keep them for its timeout. Live sessions send theirs again.
+    fn dismiss_waiting_prepares(&mut self, ctx: &mut ReplicaContext<'_>, nonce: TransactionNonce) {
         let transactions = &self.tables.transactions;
+        if !transactions.has_timed_out(ctx.now, nonce) {
+            return;
+        }
         let is_unprepared = |queued: &QueuedRequest| {
             matches!(queued.batch(), Some(BatchCommand { role: BatchRole::Prepare { id, .. }, .. })
                 if transactions.intent_id(id.nonce).is_none())
                 && !planted(Mutant::WaitingPrepareKept)
         };
         for handle in self.requests.extract(is_unprepared) {
-            state.reply_executed(ctx, handle, Outcome::LockConflict);
+            ctx.refuse(handle, Refusal::Busy);
         }
     }
 
@@ -341,7 +345,10 @@ impl Primary {
             let keys = self.expire_format_1_keys(state, ctx);
             ctx.pending.expiry.charge(ctx.now, leases + keys);
             let is_behind = leases.max(keys) == rows_max;
-            self.expiry.read_index(state, ctx, is_behind, &mut self.requests.reads);
+            self.expiry.start_sweep(&mut self.requests.tasks);
+            if !self.expiry.start_hashes(ctx, &mut self.requests.tasks) {
+                self.expiry.read_index(state, ctx, is_behind, &mut self.requests.reads);
+            }
         }
         let (requests, locks) = (&mut self.requests, self.tables.transactions.locks());
         let is_free = |key: &Key| {

@@ -15,7 +15,9 @@ use tandem_net::{
 };
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, Hello, LinkPurpose, ToMeta, ToServer};
+use tandem_protocol::message::{
+    FEATURE_AUTOMATIC_FORMAT, FEATURE_FIELD_TTLS, Hello, LinkPurpose, ToMeta, ToServer,
+};
 use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
@@ -148,6 +150,11 @@ pub async fn maintain_control_link(
                 }
                 process_reporter.send(&driver);
                 driver.submit(WorkerInput::MetaUp);
+                // An older metaserver does not say whether all servers have been upgraded.
+                if connection.ack().features & FEATURE_FIELD_TTLS == 0 {
+                    let common = ToServer::CommonFeatures(connection.ack().features);
+                    driver.submit(WorkerInput::FromMeta(common));
+                }
                 transaction_stats::report_again(&driver);
                 scrub::report::report_again(&driver);
                 unreachable::report_again(&driver);

@@ -103,8 +103,7 @@ impl NamespaceUsage {
         for (database, bytes) in sets.flat_map(|set| self.databases(set)) {
             let Keyspace::Namespace(prefix) = database.keyspace() else { continue };
             let Some(namespace) = namespaces.live.get(&prefix) else { continue };
-            let is_cache = namespace.options.cache_databases.contains(&database.index());
-            let cache_bytes = if is_cache { bytes.evictable } else { 0 };
+            let cache_bytes = bytes.evictable_by(namespace.options.policy_of(database.index()));
             let sum = sizes.entry(prefix).or_default();
             *sum = sum.plus(NamespaceSize {
                 bytes: bytes.all,

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use anyhow::Result;
 use tandem_protocol::keyspace::{has_prefix, skip_hidden};
 use tandem_protocol::row::{Expiration, ValueKind, stored_bytes};
+use tandem_protocol::settings::EvictionPolicy;
 use tandem_protocol::system::is_system;
 use tandem_protocol::types::{Key, KeySet, Value};
 use tandem_replication::effect::{PageLimits, StoreEffect, WorkerInput};
@@ -26,22 +27,36 @@ pub struct CountedBytes {
     pub all: u64,
     /// Without the keys that have a lease, which belong to no cache.
     pub evictable: u64,
+    /// Of the keys with a TTL.
+    pub expiring: u64,
 }
 
 impl CountedBytes {
     pub fn of(key: &[u8], kind: ValueKind, value: &Value, expiration: Expiration) -> CountedBytes {
         let all = key.len() as u64 + stored_bytes(kind, value);
-        CountedBytes { all, evictable: if expiration.lease().is_some() { 0 } else { all } }
+        let evictable = if expiration.lease().is_some() { 0 } else { all };
+        CountedBytes { all, evictable, expiring: expiration.deadline().map_or(0, |_| all) }
+    }
+
+    /// What a database with this policy may evict. One without a policy is no cache.
+    pub fn evictable_by(self, policy: Option<EvictionPolicy>) -> u64 {
+        match policy {
+            Some(EvictionPolicy::AllKeysLru | EvictionPolicy::Expiry) => self.evictable,
+            Some(EvictionPolicy::VolatileLru) => self.expiring,
+            None => 0,
+        }
     }
 
     pub(super) fn add(&mut self, other: CountedBytes) {
         self.all += other.all;
         self.evictable += other.evictable;
+        self.expiring += other.expiring;
     }
 
     pub(super) fn subtract(&mut self, other: CountedBytes) {
         self.all = self.all.saturating_sub(other.all);
         self.evictable = self.evictable.saturating_sub(other.evictable);
+        self.expiring = self.expiring.saturating_sub(other.expiring);
     }
 }
 

@@ -1,9 +1,9 @@
 //! Refuses the connections of servers that are older than version 0.2.0, and of those that run
 //! 0.2.0 on data of format 1 (rule 35) or in a cluster with namespaces (rule 84).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, FEATURE_NAMESPACES, Hello};
+use tandem_protocol::message::{FEATURE_AUTOMATIC_FORMAT, FEATURE_NAMESPACES, FEATURES, Hello};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::wire::{self, HelloRefusal};
@@ -15,11 +15,28 @@ pub struct OlderServerFilter {
     /// The servers that have missed the raise from format 1.
     at_format_1: BTreeSet<ServerId>,
     has_namespaces: bool,
+    /// The features of each server's latest process. One that is down may return with them.
+    features: BTreeMap<ServerId, u64>,
 }
 
 impl OlderServerFilter {
     pub fn require_namespaces(&mut self) {
         self.has_namespaces = true;
+    }
+
+    /// Returns whether the `common_features` have changed.
+    pub fn on_connected(&mut self, server: ServerId, features: u64) -> bool {
+        let before = self.common_features();
+        self.features.insert(server, features);
+        self.common_features() != before
+    }
+
+    pub fn retain_servers(&mut self, is_member: impl Fn(&ServerId) -> bool) {
+        self.features.retain(|server, _| is_member(server));
+    }
+
+    pub fn common_features(&self) -> u64 {
+        self.features.values().fold(FEATURES, |common, features| common & features)
     }
 
     /// Refuses a server of version 0.2.0 until it is upgraded, because that version would not

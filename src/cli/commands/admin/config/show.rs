@@ -98,6 +98,7 @@ fn settings_json(settings: &ClusterSettings) -> Value {
         let name = |key: &Key| String::from_utf8_lossy(Database::split(key).1).into_owned();
         json!({
             "database": Database::split(prefix).0.index(), "prefix": name(prefix),
+            "policy": rule.policy.name(),
             "size": rule.bytes_max, "except": rule.except.iter().map(name).collect::<Value>(),
         })
     });

@@ -104,6 +104,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_server.settings_with_namespaces",
             Message::ToServer(ToServer::Settings(settings.into())),
         ),
+        ("to_server.common_features", Message::ToServer(ToServer::CommonFeatures(1 << 56))),
         (
             "to_server.full_namespaces",
             Message::ToServer(ToServer::FullNamespaces(

@@ -35,7 +35,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         grant: Some(Grant::default()),
         profiling: Profiling::CommandsAndKeys,
     };
-    let cache = CacheRule { bytes_max: Some(9), except: vec![bytes("page:lock")] };
+    let cache =
+        CacheRule { bytes_max: Some(9), except: vec![bytes("page:lock")], ..CacheRule::default() };
     let settings = ClusterSettings {
         caches: CacheRules([(bytes("page:"), cache)].into()),
         ..Default::default()

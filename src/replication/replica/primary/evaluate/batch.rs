@@ -23,6 +23,7 @@ use super::collection::await_pages;
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
 use crate::replica::primary::requests::ReservationConflict;
 use crate::replica::primary::space::check_intent_space;
+use crate::replica::primary::space::check_namespace_reserve;
 use crate::replica::primary::task::{BatchProgress, TaskRow, TaskRows};
 use crate::replica::state::CLAIMING_INTENT_BYTES_MIN;
 
@@ -104,6 +105,7 @@ impl Evaluator<'_> {
             self.advance(command, rows, progress, slice);
         }
         progress.end.take().ok_or(NoLogEntryReason::Suspended)??;
+        check_namespace_reserve(self.ctx, &command.batch, rows)?;
         Ok(Outcome::Results(std::mem::take(&mut progress.results)))
     }
 

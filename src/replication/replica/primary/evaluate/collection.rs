@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::{
-    CollectionId, CollectionLimits, CollectionSummary, EncodedOperation, ExecutionContext,
-    PageNumber, PageSource, Rehearsal, RehearsalPause, Stop, WorkSlice,
+    CollectionChange, CollectionId, CollectionLimits, CollectionSummary, EncodedOperation,
+    ExecutionContext, Operation, PageNumber, PageSource, Rehearsal, RehearsalPause, Stop,
+    WorkSlice, execute,
 };
 use tandem_protocol::evaluate::{
     FinishedOperation, StepError, continue_collection, start_operation,
 };
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::message::StepResult;
+use tandem_protocol::message::{Refusal, StepResult};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
@@ -59,6 +60,12 @@ impl Evaluator<'_> {
                     Some(open) => continue_collection(open, operation)?,
                     None => start_operation(key, operation)?,
                 };
+                if execution.operation().needs_time() {
+                    execution.set_time(self.ctx.clock.ok_or(Refusal::Busy)?.time.0);
+                }
+                if !self.ctx.policy.has_field_ttls && execution.operation().stores_field_ttl() {
+                    return Err(Refusal::Unsupported.into());
+                }
                 if !progress.is_last_step && operation.bytes() <= OPEN_OPERATION_BYTES_MAX {
                     execution.allow_open();
                 }
@@ -89,17 +96,9 @@ impl Evaluator<'_> {
             pages: &NewestPages { evaluator: self, row: key.row, loaded: &progress.loaded },
             unused_id,
             limits: CollectionLimits {
-                page_entries_max: limits.collection_page_entries_max,
-                element_bytes_max: self.ctx.longest_value() as usize,
-                field_bytes_max: match self.ctx.pages_long_values() {
-                    true => {
-                        sizes.value_bytes_max as usize + CollectionLimits::ELEMENT_PREFIX_BYTES_MAX
-                    }
-                    false => usize::MAX,
-                },
                 read_entries_max,
                 read_bytes_max: read_bytes_max.into(),
-                ..CollectionLimits::UNLIMITED
+                ..self.page_limits()
             },
         };
         let error = match execution.resume(context, slice) {
@@ -116,6 +115,35 @@ impl Evaluator<'_> {
         };
         progress.execution = Some(Box::new(execution));
         Err(error)
+    }
+
+    /// Runs an operation of the primary's own, which only removes a bounded number of entries.
+    pub(super) fn run_upkeep(
+        &self,
+        operation: &Operation,
+        row: &TaskRow,
+        progress: &BatchProgress,
+    ) -> Result<Option<CollectionChange>, Stop> {
+        let context = ExecutionContext {
+            pages: &NewestPages { evaluator: self, row, loaded: &progress.loaded },
+            unused_id: progress.unused_id(&row.key),
+            limits: self.page_limits(),
+        };
+        Ok(execute(operation, row.view().map(|view| (view.kind, view.value)), context)?.change)
+    }
+
+    /// The sizes of pages and elements, without limits on what an operation reads.
+    fn page_limits(&self) -> CollectionLimits {
+        let value_bytes_max = self.ctx.policy.sizes.value_bytes_max as usize;
+        CollectionLimits {
+            page_entries_max: self.ctx.limits.collection_page_entries_max,
+            element_bytes_max: self.ctx.longest_value() as usize,
+            field_bytes_max: match self.ctx.pages_long_values() {
+                true => value_bytes_max + CollectionLimits::ELEMENT_PREFIX_BYTES_MAX,
+                false => usize::MAX,
+            },
+            ..CollectionLimits::UNLIMITED
+        }
     }
 
     /// Reads pages of the key's own collection, so the permission for the key covers them.

@@ -15,6 +15,8 @@ pub struct CleanedPage {
     /// The number of index rows whose key has another expiration, or does not exist.
     pub stale: usize,
     pub deleted: Vec<Key>,
+    /// The hashes whose fields the rows stand for (rule 85).
+    pub hashes: Vec<Key>,
 }
 
 impl CleanedPage {
@@ -30,10 +32,14 @@ pub fn clean(entries: &[IndexEntry], purpose: &IndexPurpose, rows: &mut TaskRows
         IndexPurpose::Revoke { .. } => planted(Mutant::RevokeIgnoresId),
         IndexPurpose::CollectGarbage => false,
     };
-    let (mut stale, mut deleted) = (Vec::new(), Vec::new());
+    let (mut stale, mut deleted, mut hashes) = (Vec::new(), Vec::new(), Vec::new());
     for entry in entries {
         let row = rows.get(&entry.key);
         let is_valid = row.expiration() == entry.expiration;
+        if !is_valid && row.has_fields_indexed_at(entry.expiration) {
+            hashes.push(Key::copy_from_slice(&entry.key));
+            continue;
+        }
         if !is_valid {
             stale.push(entry.delete());
         }
@@ -43,7 +49,7 @@ pub fn clean(entries: &[IndexEntry], purpose: &IndexPurpose, rows: &mut TaskRows
             row.note((*purpose == IndexPurpose::Expire).then_some(KeyEvent::Expired));
         }
     }
-    CleanedPage { stale: stale.len(), deleted, changes: [rows.changes(), stale].concat() }
+    CleanedPage { stale: stale.len(), deleted, hashes, changes: [rows.changes(), stale].concat() }
 }
 
 impl Evaluator<'_> {

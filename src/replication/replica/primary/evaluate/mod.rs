@@ -5,10 +5,12 @@
 
 mod batch;
 mod collection;
+mod field_expiry;
 mod index;
 mod lease;
 mod single_key;
 mod stage;
+mod sweep;
 mod working_row;
 
 use std::mem::take;
@@ -27,6 +29,7 @@ use tandem_protocol::types::{
 
 use self::working_row::WorkingRow;
 use super::Primary;
+use super::eviction::note_use;
 use super::progress::Followers;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest};
@@ -241,6 +244,12 @@ impl Primary {
                 }
                 (mutation, None)
             }
+            Job::Upkeep(KeyUpkeep::ExpireFields { is_retry }, _) => {
+                return self.expire_fields(state, ctx, is_retry, rows, progress);
+            }
+            Job::Upkeep(KeyUpkeep::SweepIndex, _) => {
+                return self.sweep_index(state, ctx, rows, progress);
+            }
             Job::Upkeep(KeyUpkeep::SettleLeases, _) => {
                 (self.evaluator(state, ctx).settle_leases(&mut rows), None)
             }
@@ -286,6 +295,10 @@ impl Primary {
                     IndexPurpose::Expire => {
                         self.expiry.on_page_evaluated(entries.len(), self.ops.next_op(state, ctx));
                         page.deleted.iter().for_each(|key| ctx.counters.count_expired(key));
+                        if !page.hashes.is_empty() {
+                            self.expiry.hashes.extend(take(&mut page.hashes));
+                            self.schedule_expiry(state, ctx);
+                        }
                         (page.into_mutation(), None)
                     }
                     IndexPurpose::CollectGarbage => {
@@ -335,10 +348,11 @@ impl Primary {
             if has_more_parts && let Ok(part) = evaluated {
                 self.append(state, ctx, part, None);
                 self.tables.transactions.last_part_op = state.log.prepared();
-                return self
-                    .requests
-                    .tasks
-                    .await_next_part(Task::suspended(queued, rows, progress));
+                return self.requests.tasks.await_next_part(Task::suspended(
+                    Job::Request(queued),
+                    rows,
+                    progress,
+                ));
             }
             if let Err(NoLogEntryReason::Suspended) = evaluated {
                 if command.is_write() && !planted(Mutant::CollectionIdUnreserved) {
@@ -349,7 +363,7 @@ impl Primary {
                         .reserve(&now, uploaded + batch.batch.steps.len());
                 }
                 let loaded_rows = rows.as_slice().len();
-                let task = Task::suspended(queued, rows, progress);
+                let task = Task::suspended(Job::Request(queued), rows, progress);
                 let ticket = self.requests.tasks.latch(task, loaded_rows);
                 return self.continue_task(state, ctx, ticket);
             }
@@ -456,10 +470,15 @@ impl Primary {
         let may_have_expired =
             progress.script.as_mut().is_some_and(|it| take(&mut it.may_have_expired));
         let is_expired = |row: &TaskRow| !row.is_changed() && row.is_expired(ctx.ttl_time());
-        if may_have_expired && rows.as_slice().iter().any(is_expired) {
+        let added_keys = progress.script.as_mut().map(|script| take(&mut script.added_keys));
+        let added = || added_keys.iter().flatten().filter_map(|key| rows.find(key));
+        if may_have_expired && rows.as_slice().iter().any(is_expired)
+            || added().any(|row| row.has_expired_fields(ctx.ttl_time()))
+        {
             ctx.clock = clock;
             return false;
         }
+        added().filter(|row| row.state.is_some()).for_each(|row| note_use(state, ctx, &row.key));
         if let Some(script) = progress.script.as_mut().filter(|it| !it.new_keys.is_empty()) {
             script.copies = copy_rows(script.new_keys.drain(..).filter_map(|key| rows.find(&key)));
         }

@@ -8,13 +8,18 @@
 //!
 //! Invariant: `expiring` has every key of the cache whose index row is before the cursor, except
 //! keys that were in use when their turn came. The scan of the keys finds those.
+//!
+//! The LRU policies read no index. Their scan selects only the keys that were used longest ago.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::database::Database;
 use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::settings::EvictionPolicy;
 use tandem_protocol::system::{IndexEntry, RESERVED_PREFIX, TTL_INDEX_PREFIX};
-use tandem_protocol::types::Key;
+use tandem_protocol::types::{Key, Op};
+
+use super::ages::AgeHistogram;
 
 /// Beyond this, the cursor moves back instead, so that a second read of the index is amortized.
 const EXPIRING_MAX: usize = 1_024;
@@ -22,11 +27,13 @@ const EXPIRING_MAX: usize = 1_024;
 /// A key above all system rows, namespaces and numbered databases.
 const RESERVED_END: &[u8] = b"\0tandem|";
 
-/// A key to evict, provided that it still has this expiration.
+/// A key to evict, provided that it still has this expiration, and has not been used since.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Victim {
     pub key: Key,
     pub expiration: Expiration,
+    /// `None` if the cache evicts by expiry.
+    pub used_at: Option<Op>,
 }
 
 /// The rows that a cache needs next.
@@ -46,28 +53,30 @@ pub struct Candidates {
     key_cursor: Option<Key>,
     /// The cache may have a key that the current scan does not find.
     needs_scan: bool,
-}
-
-impl Default for Candidates {
-    fn default() -> Candidates {
-        Candidates {
-            expiring: BTreeMap::new(),
-            index_cursor: Some(Key::from_static(TTL_INDEX_PREFIX)),
-            scanned: VecDeque::new(),
-            key_cursor: None,
-            needs_scan: true,
-        }
-    }
+    /// `None` if the cache evicts by expiry.
+    ages: Option<AgeHistogram>,
 }
 
 impl Victim {
     /// A slice would keep its whole page or request in memory.
     fn new(key: &[u8], expiration: Expiration) -> Victim {
-        Victim { key: Key::copy_from_slice(key), expiration }
+        Victim { key: Key::copy_from_slice(key), expiration, used_at: None }
     }
 }
 
 impl Candidates {
+    pub fn new(policy: EvictionPolicy) -> Candidates {
+        let is_by_expiry = policy == EvictionPolicy::Expiry;
+        Candidates {
+            expiring: BTreeMap::new(),
+            index_cursor: is_by_expiry.then(|| Key::from_static(TTL_INDEX_PREFIX)),
+            scanned: VecDeque::new(),
+            key_cursor: None,
+            needs_scan: true,
+            ages: (!is_by_expiry).then(AgeHistogram::default),
+        }
+    }
+
     /// The next victim, if it is known.
     pub fn first(&self) -> Option<&Victim> {
         let first = self.expiring.first_key_value();
@@ -84,8 +93,8 @@ impl Candidates {
     /// Returns a victim that was not needed. Several are returned in reverse order.
     pub fn put_back(&mut self, victim: Victim) {
         match victim.expiration {
-            Expiration::At(_) => self.add_expiring(victim),
-            Expiration::Never | Expiration::WithLease(_) => self.scanned.push_front(victim),
+            Expiration::At(_) if self.ages.is_none() => self.add_expiring(victim),
+            _ => self.scanned.push_front(victim),
         }
     }
 
@@ -96,11 +105,10 @@ impl Candidates {
 
     /// `is_reading` means that a read in flight may miss the key, and then moves the cursor.
     pub fn on_stored(&mut self, key: &Key, expiration: Expiration, is_reading: bool) {
-        let Some(entry) =
-            IndexEntry::of(key, expiration).filter(|_| expiration.deadline().is_some())
-        else {
+        if self.ages.is_some() || expiration.deadline().is_none() {
             return self.needs_scan = true;
-        };
+        }
+        let entry = IndexEntry { key: key.clone(), expiration };
         if is_reading || self.index_cursor.as_ref().is_none_or(|cursor| entry.row_key() <= cursor) {
             self.add_expiring(Victim::new(key, expiration));
         }
@@ -127,7 +135,10 @@ impl Candidates {
     }
 
     pub fn on_read_started(&mut self, read: &CandidateRead) {
-        self.needs_scan &= *read != CandidateRead::Keys { after: None };
+        if *read == (CandidateRead::Keys { after: None }) {
+            self.needs_scan = false;
+            self.ages.iter_mut().for_each(AgeHistogram::decay);
+        }
     }
 
     /// The store has read `rows`, and has more after `through`.
@@ -137,6 +148,7 @@ impl Candidates {
         read: CandidateRead,
         (rows, through): (&[Row], Option<Key>),
         is_evictable: impl Fn(&Key, Expiration) -> bool,
+        (now, used_at): (Op, impl Fn(&Row) -> Op),
     ) {
         match read {
             // The cursor has moved back meanwhile.
@@ -151,7 +163,21 @@ impl Candidates {
             }
             CandidateRead::Keys { .. } => {
                 let rows = rows.iter().filter(|row| is_evictable(&row.key, row.expiration));
-                self.scanned.extend(rows.map(|row| Victim::new(&row.key, row.expiration)));
+                if let Some(ages) = &mut self.ages {
+                    let mut rows = Vec::from_iter(rows.map(|row| (used_at(row), row)));
+                    rows.sort_by_key(|(used_at, _)| *used_at);
+                    let age = |used_at: Op| now.0.saturating_sub(used_at.0);
+                    rows.iter().for_each(|(used_at, _)| ages.add(age(*used_at)));
+                    let is_old = ages.oldest();
+                    let old = rows.partition_point(|(used_at, _)| is_old(age(*used_at)));
+                    self.needs_scan |= old < rows.len();
+                    self.scanned.extend(rows[..old].iter().map(|&(used_at, row)| Victim {
+                        used_at: Some(used_at),
+                        ..Victim::new(&row.key, row.expiration)
+                    }));
+                } else {
+                    self.scanned.extend(rows.map(|row| Victim::new(&row.key, row.expiration)));
+                }
                 let is_foreign = |key: &Key| {
                     key.starts_with(RESERVED_PREFIX)
                         && Database::split(cache).0 == Database::DEFAULT

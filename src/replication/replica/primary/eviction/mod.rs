@@ -1,4 +1,4 @@
-//! Evicts the keys of caches, nearest deadline first (rule 71).
+//! Evicts the keys of caches, in the order of each cache's policy (rule 71).
 //!
 //! ```text
 //!   request: free N bytes --> read candidates --> task: delete a page of them --> commit --+
@@ -8,6 +8,7 @@
 //! An eviction is an ordinary log entry without an origin, and shares the turns of expiry. Nothing
 //! here is durable: servers repeat their requests while they need space.
 
+mod ages;
 mod candidates;
 
 use std::collections::BTreeMap;
@@ -15,9 +16,9 @@ use std::collections::BTreeMap;
 use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, stored_bytes};
-use tandem_protocol::settings::CacheRules;
+use tandem_protocol::settings::{CacheRule, CacheRules, EvictionPolicy};
 use tandem_protocol::system::TTL_INDEX_PREFIX;
-use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry};
+use tandem_protocol::types::{Key, KeySet, Op, ReplicationLogEntry};
 
 pub use self::candidates::Victim;
 use self::candidates::{CandidateRead, Candidates};
@@ -25,6 +26,7 @@ use super::requests::{PendingStoreRead, PendingStoreReads};
 use super::task::{Job, TaskRows};
 use crate::effect::{PageLimits, StoreRead};
 use crate::replica::ReplicaContext;
+use crate::replica::state::ReplicaState;
 
 /// The size of a page until the size of the keys is known.
 const FIRST_PAGE_KEYS: u64 = 4;
@@ -41,9 +43,11 @@ pub struct Eviction {
     step: EvictionStep,
     /// The mean size of the keys in the last page.
     key_bytes: u64,
+    /// Deadlines and ages are not comparable, so caches of both kinds take turns.
+    prefers_expiring: bool,
 }
 
-#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct CacheProgress {
     candidates: Candidates,
     /// The bytes by which the cache exceeds its size.
@@ -73,8 +77,31 @@ fn cache_of<'a>(rules: &'a CacheRules, key: &Key, expiration: Expiration) -> Opt
     match expiration {
         Expiration::WithLease(_) if !planted(Mutant::EvictsLeasedKey) => None,
         Expiration::At(_) if planted(Mutant::EvictsProtectedKey) => rules.0.keys().next(),
+        Expiration::Never if !planted(Mutant::EvictsKeyWithoutTtl) => rules
+            .cache_of(key)
+            .filter(|cache| rules.0[*cache].policy != EvictionPolicy::VolatileLru),
         _ => rules.cache_of(key),
     }
+}
+
+/// A request has found `key`.
+#[inline]
+pub fn note_use(state: &ReplicaState, ctx: &mut ReplicaContext<'_>, key: &Key) {
+    let caches = &ctx.policy.caches;
+    if !caches.is_empty() && caches.cache_of(key).is_some() && !planted(Mutant::ReadsNotCounted) {
+        ctx.counters.recent_uses.note(key, next_op(state), ctx.limits.recent_uses_max);
+    }
+}
+
+/// The time of a use, which is later than that of all writes so far.
+fn next_op(state: &ReplicaState) -> Op {
+    Op(state.log.prepared().0 + 1)
+}
+
+/// When a key was last used. A new primary knows only when it was written.
+fn used_at(ctx: &ReplicaContext<'_>, key: &Key, written_at: Op, now: Op) -> Op {
+    let age = ctx.counters.recent_uses.age(key, now);
+    age.map_or(written_at, |age| written_at.max(Op(now.0.saturating_sub(age))))
 }
 
 impl Eviction {
@@ -102,7 +129,11 @@ impl Eviction {
         if self.rules != ctx.policy.caches {
             self.rules.clone_from(&ctx.policy.caches);
             let caches = self.rules.in_key_set(ctx.view.spread(), set);
-            self.caches = caches.map(|(cache, _)| (cache.clone(), Default::default())).collect();
+            let start = |rule: &CacheRule| CacheProgress {
+                candidates: Candidates::new(rule.policy),
+                excess: 0,
+            };
+            self.caches = caches.map(|(cache, rule)| (cache.clone(), start(rule))).collect();
             if let EvictionStep::Reading { .. } = self.step {
                 self.step = EvictionStep::Discarding;
             }
@@ -159,13 +190,17 @@ impl Eviction {
             bytes.checked_div(self.key_bytes).map_or(FIRST_PAGE_KEYS, |it| it.saturating_add(1));
         let count = count.min(ctx.limits.index_page_rows_max.into()) as usize;
         let mut victims = Vec::new();
+        self.prefers_expiring ^= true;
+        let prefers_expiring = self.prefers_expiring;
+        let rank = |victim: &Victim| match victim.used_at {
+            Some(used_at) => (prefers_expiring, used_at.0),
+            None => (!prefers_expiring, victim.expiration.deadline().map_or(u64::MAX, |it| it.0)),
+        };
         while victims.len() < count
             && self.shrinking().all(|(_, candidates)| candidates.next_read().is_none())
         {
-            let deadline =
-                |victim: &Victim| victim.expiration.deadline().unwrap_or(Expiry(u64::MAX));
-            let firsts = self.shrinking().filter_map(|(_, it)| Some((deadline(it.first()?), it)));
-            let Some((_, candidates)) = firsts.min_by_key(|(deadline, _)| *deadline) else { break };
+            let firsts = self.shrinking().filter_map(|(_, it)| Some((rank(it.first()?), it)));
+            let Some((_, candidates)) = firsts.min_by_key(|(rank, _)| *rank) else { break };
             match candidates.pop().filter(|victim| is_free(&victim.key)) {
                 Some(victim) => victims.push(victim),
                 None => candidates.on_skipped(),
@@ -199,21 +234,32 @@ impl Eviction {
             CandidateRead::Index { after } => (TTL_INDEX_PREFIX.into(), Some(after.clone())),
             CandidateRead::Keys { after } => (cache.clone(), after.clone()),
         };
-        let size = PageLimits::new(ctx.limits.index_page_rows_max, ctx.limits.page_bytes_max);
+        let size = PageLimits {
+            keys_only: matches!(read, CandidateRead::Keys { .. }),
+            ..PageLimits::new(ctx.limits.index_page_rows_max, ctx.limits.page_bytes_max)
+        };
         let token = reads.start(ctx, PendingStoreRead::EvictionCandidates);
         ctx.effect(StoreRead::Range { set, token, prefix, after, size });
         self.step = EvictionStep::Reading { cache, read };
         true
     }
 
-    pub fn on_read(&mut self, ctx: &mut ReplicaContext<'_>, rows: &[Row], through: Option<Key>) {
+    pub fn on_read(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        rows: &[Row],
+        through: Option<Key>,
+    ) {
         ctx.pending.expiry.charge(ctx.now, rows.len().max(1));
         if let EvictionStep::Reading { cache, read } = std::mem::take(&mut self.step)
             && let Some(progress) = self.caches.get_mut(&cache)
         {
             let is_evictable =
                 |key: &Key, expiration| cache_of(&self.rules, key, expiration) == Some(&cache);
-            progress.candidates.on_read(&cache, read, (rows, through), is_evictable);
+            let now = next_op(state);
+            let uses = (now, |row: &Row| used_at(ctx, &row.key, row.revision.op, now));
+            progress.candidates.on_read(&cache, read, (rows, through), is_evictable, uses);
         }
     }
 
@@ -235,7 +281,10 @@ impl Eviction {
             let prefix = cache_of(&ctx.policy.caches, &row.key, row.expiration());
             let (Some(state), Some(prefix)) = (&row.state, prefix) else { continue };
             let Some(cache) = self.caches.get_mut(prefix) else { continue };
-            if state.expiration != victim.expiration || is_reserved(&row.key) {
+            let written_at = state.revision.map_or(op, |revision| revision.op);
+            let is_used =
+                victim.used_at.is_some_and(|at| used_at(ctx, &row.key, written_at, op) > at);
+            if state.expiration != victim.expiration || is_used || is_reserved(&row.key) {
                 cache.candidates.on_skipped();
             } else if self.wanted == 0 && cache.excess == 0 {
                 unneeded.push((prefix, victim));
@@ -251,7 +300,9 @@ impl Eviction {
             }
         }
         for (prefix, victim) in unneeded.into_iter().rev() {
-            self.caches.entry(prefix.clone()).or_default().candidates.put_back(victim);
+            if let Some(cache) = self.caches.get_mut(prefix) {
+                cache.candidates.put_back(victim);
+            }
         }
         self.step = EvictionStep::Idle;
         if let Some(mean) = freed.checked_div(count) {

@@ -308,9 +308,16 @@ impl Reservations {
     }
 
     /// Ends the reservations of silent clients, and the waits that could be deadlocks or timeouts.
-    pub fn expire(&mut self, ctx: &ReplicaContext<'_>) {
+    ///
+    /// The host of a silent client may have had others, whose waiting reads would reserve the keys
+    /// one after the other. Live sessions send those again, and keep their age.
+    pub fn expire(&mut self, ctx: &mut ReplicaContext<'_>) {
         let expired = self.holders.iter().filter(|(_, holder)| holder.until <= ctx.now);
         for id in Vec::from_iter(expired.map(|(&id, _)| id)) {
+            if self.holders[&id].reservation != for_update::ANONYMOUS {
+                let dismissed = self.waiters.extract(|of, queued| *of == id && reserves(queued));
+                dismissed.iter().for_each(|(_, queued)| ctx.refuse(queued.handle, Refusal::Busy));
+            }
             self.end_holder(id);
         }
         let overdue = self.waiters.extract(|id, queued| {
@@ -361,6 +368,11 @@ fn any_claimed_key(queued: &QueuedRequest, mut predicate: impl FnMut(&Key) -> bo
         }
         _ => queued.request.command.any_key(&mut predicate),
     }
+}
+
+fn reserves(queued: &QueuedRequest) -> bool {
+    let own = queued.batch().and_then(|command| command.batch.reservation());
+    matches!(own, Some((_, ReservationUse::Extend)))
 }
 
 fn has_waited_too_long(ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool {

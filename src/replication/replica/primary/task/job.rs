@@ -31,8 +31,17 @@ pub enum Job {
 pub enum KeyUpkeep {
     /// Deletes the key if it has expired (rule 43).
     Expire,
+    /// Deletes the expired fields of a hash (rule 85). A retry frees the space of only one, because
+    /// the first attempt has exceeded a limit.
+    ExpireFields { is_retry: bool },
     /// Revokes the ended leases of a name key, and grants the key to its next waiter (rule 46).
     SettleLeases,
+    /// Removes some stale entries from the index of a sorted set (rule 53).
+    SweepIndex,
+}
+
+impl KeyUpkeep {
+    pub const EXPIRE_FIELDS: KeyUpkeep = KeyUpkeep::ExpireFields { is_retry: false };
 }
 
 /// What happens to the keys whose index rows are valid.

@@ -97,7 +97,7 @@ impl KeyQueues {
     /// The ticket that `task` would get. A large transaction that has locks already goes before all
     /// requests, because they may be waiting for those locks (rule 61).
     pub fn next_ticket(&self, task: &Task) -> Ticket {
-        if task.is_later_segment() && !task.awaits_expiry {
+        if task.is_later_segment() && task.awaits_expiry.is_none() {
             return FIRST_TICKET;
         }
         Ticket(self.tasks.last_key_value().map_or(FIRST_TICKET, |(last, _)| *last).0 + 1)

@@ -4,7 +4,7 @@ use tandem_protocol::message::BatchRole;
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, KeySet};
 
-use super::{Task, Tasks, Ticket};
+use super::{Job, KeyUpkeep, Task, Tasks, Ticket};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::requests::{PendingStoreRead, PendingStoreReads};
 use crate::replica::state::{ReplicaState, ValueIfPresent};
@@ -125,7 +125,8 @@ impl Tasks {
         };
         // Other tasks have few keys.
         let is_batch = loading.task.job.role().is_some();
-        let is_too_large = is_batch && loading.loaded_bytes() > 2 * bytes_max;
+        let may_shrink = matches!(loading.task.job, Job::Upkeep(KeyUpkeep::EXPIRE_FIELDS, _));
+        let is_too_large = (is_batch || may_shrink) && loading.loaded_bytes() > 2 * bytes_max;
         let must_pause =
             |ctx: &ReplicaContext<'_>| is_batch && ctx.pending.slices.current.is_used_up();
         while loading.reads_in_flight < READS_IN_FLIGHT_MAX

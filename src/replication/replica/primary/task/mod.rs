@@ -37,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tandem_protocol::keyspace::has_prefix;
 use tandem_protocol::message::{BatchRole, Outcome, Refusal, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Key, RequestHandle};
+use tandem_protocol::types::{Expiry, Key, RequestHandle};
 
 use self::key_queues::KeyQueues;
 use self::loading::LoadingTask;
@@ -55,8 +55,8 @@ pub struct Task {
     pub rows: TaskRows,
     /// `None` unless the evaluation of a batch has been suspended.
     pub progress: Option<Box<BatchProgress>>,
-    /// The task starts again, behind the expiry of one of its keys.
-    awaits_expiry: bool,
+    /// The task starts again, behind the expiry of the keys that were due at this time.
+    awaits_expiry: Option<Expiry>,
     /// Its transaction has aborted while it held its latches, so it must not be evaluated.
     pub is_canceled: bool,
 }
@@ -86,16 +86,16 @@ pub struct Tasks {
 }
 
 impl Task {
-    fn new(job: Job) -> Task {
-        Task { rows: job.rows(), job, progress: None, awaits_expiry: false, is_canceled: false }
+    pub fn new(job: Job) -> Task {
+        Task { rows: job.rows(), job, progress: None, awaits_expiry: None, is_canceled: false }
     }
 
-    pub fn suspended(queued: QueuedRequest, rows: TaskRows, progress: BatchProgress) -> Task {
+    pub fn suspended(job: Job, rows: TaskRows, progress: BatchProgress) -> Task {
         Task {
-            job: Job::Request(queued),
+            job,
             rows,
             progress: Some(Box::new(progress)),
-            awaits_expiry: false,
+            awaits_expiry: None,
             is_canceled: false,
         }
     }
@@ -155,7 +155,12 @@ impl Tasks {
     #[inline]
     pub fn is_using(&self, key: &Key) -> bool {
         self.latches.excludes(key, true) && !planted(Mutant::RowMapDroppedAtCommit)
-            || self.waiting.has_earlier_waiter(key, true, Ticket(u64::MAX))
+            || self.is_awaited(key)
+    }
+
+    #[inline]
+    pub fn is_awaited(&self, key: &Key) -> bool {
+        self.waiting.has_earlier_waiter(key, true, Ticket(u64::MAX))
     }
 
     /// Whether the commit of this transaction waits for a key, or is being evaluated.
@@ -359,7 +364,8 @@ impl Tasks {
     }
 
     /// Returns a loaded task if it can be evaluated. A request that has found expired keys starts
-    /// again behind their expiry, so that it never sees them.
+    /// again behind their expiry, so that it never sees them. From then on its time stands
+    /// still, because further keys or fields may expire all the time.
     pub fn on_loaded(
         &mut self,
         state: &ReplicaState,
@@ -371,9 +377,17 @@ impl Tasks {
         match &task.job {
             Job::Request(queued) if !state.is_below_write_floor(ctx.limits) => {
                 let own = queued.batch().and_then(|command| Some(command.batch.reservation()?.0));
+                let now = task.awaits_expiry.map_or(ctx.ttl_time(), |it| it.min(ctx.ttl_time()));
                 let mut has_expired = false;
-                for row in task.rows.as_slice().iter().filter(|it| it.is_expired(ctx.ttl_time())) {
-                    match reservations.defer_expiry(&row.key, row.expiration().deadline()) {
+                for row in task.rows.as_slice() {
+                    let (upkeep, deadline) = if row.is_expired(now) {
+                        (KeyUpkeep::Expire, row.expiration().deadline())
+                    } else if row.has_expired_fields(now) && !planted(Mutant::ExpiredFieldRead) {
+                        (KeyUpkeep::EXPIRE_FIELDS, row.next_field_deadline())
+                    } else {
+                        continue;
+                    };
+                    match reservations.defer_expiry(&row.key, deadline) {
                         Some((_, reservation)) if Some(reservation) == own => {}
                         Some(_) if !queued.may_wait() => {
                             state.reply_executed(ctx, queued.handle, Outcome::LockConflict);
@@ -383,8 +397,10 @@ impl Tasks {
                             reservations.waiters.push(ctx, holder, queued.clone());
                             return None;
                         }
+                        // The fields of a corrupt hash are never deleted.
+                        None if upkeep != KeyUpkeep::Expire && task.awaits_expiry.is_some() => {}
                         None => {
-                            self.schedule(KeyUpkeep::Expire, &row.key);
+                            self.schedule(upkeep, &row.key);
                             has_expired = true;
                         }
                     }
@@ -396,7 +412,7 @@ impl Tasks {
                         state.reply_executed(ctx, queued.handle, Outcome::Aborted);
                         return None;
                     }
-                    let task = Task { awaits_expiry: true, ..Task::new(task.job) };
+                    let task = Task { awaits_expiry: Some(now), ..Task::new(task.job) };
                     self.wait(state, ctx, task, Obstacle::Lock, locks);
                     return None;
                 }

@@ -78,13 +78,17 @@ impl BatchProgress {
             }
             _ => None,
         };
+        BatchProgress { yields: queued.yields, staged, ..BatchProgress::starting_at(start) }
+    }
+
+    pub fn starting_at(start: BatchStart) -> BatchProgress {
         BatchProgress {
             start,
             has_started: false,
             completed: 0,
             results: Vec::new(),
-            yields: queued.yields,
-            staged,
+            yields: None,
+            staged: None,
             script: None,
             moved: None,
             execution: None,

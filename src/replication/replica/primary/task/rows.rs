@@ -1,10 +1,13 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
+use tandem_protocol::collections::hash::FieldTtlSummary;
 use tandem_protocol::collections::{CollectionChange, CollectionSummary, KeyEvent};
 use tandem_protocol::evaluate::KeyView;
 use tandem_protocol::message::Step;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
+use tandem_protocol::row::{
+    Expiration, RowChange, StoredValue, ValueKind, next_field_deadline, stored_bytes,
+};
 use tandem_protocol::system::{IndexEntry, PageKey, is_notification, key_events_row};
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
 
@@ -74,6 +77,10 @@ pub struct TaskRow {
     pub uncommitted: Option<Op>,
     /// The expiration for which the key has an index row.
     indexed: Expiration,
+    /// The same for the fields of a hash (rule 85).
+    indexed_fields: Expiration,
+    /// The type, the header and the length of the value as it was read.
+    loaded: Option<(ValueKind, Value, usize)>,
     is_loaded: bool,
     is_changed: bool,
     pages: Option<Box<PageChanges>>,
@@ -107,6 +114,8 @@ impl TaskRow {
             state: None,
             uncommitted: None,
             indexed,
+            indexed_fields: Expiration::Never,
+            loaded: None,
             is_loaded: false,
             is_changed: false,
             pages: None,
@@ -133,6 +142,20 @@ impl TaskRow {
             revision: Some(revision),
             expiration: deadline.map_or(expiration, Expiration::At),
         });
+        self.indexed_fields = self.field_expiration();
+        self.loaded = self.state.as_ref().map(|it| (it.kind, it.value.clone(), it.length));
+    }
+
+    /// The bytes that the task has added to the key, as a namespace's size counts them.
+    pub fn growth(&self) -> i64 {
+        let size = |kind: ValueKind, value: &Value, length: usize| {
+            let bytes =
+                if kind.is_collection() { stored_bytes(kind, value) } else { length as u64 };
+            (self.key.len() as u64 + bytes).cast_signed()
+        };
+        let old =
+            self.loaded.as_ref().map_or(0, |(kind, value, length)| size(*kind, value, *length));
+        self.state.as_ref().map_or(0, |it| size(it.kind, &it.value, it.length)) - old
     }
 
     pub fn view(&self) -> Option<KeyView<'_>> {
@@ -162,6 +185,26 @@ impl TaskRow {
 
     pub fn is_expired(&self, now: Expiry) -> bool {
         self.expiration().deadline().is_some_and(|deadline| deadline <= now)
+    }
+
+    pub fn next_field_deadline(&self) -> Option<Expiry> {
+        self.state.as_ref().and_then(|state| next_field_deadline(state.kind, &state.value))
+    }
+
+    pub fn has_expired_fields(&self, now: Expiry) -> bool {
+        self.next_field_deadline().is_some_and(|deadline| deadline <= now)
+    }
+
+    /// When the expiry of a hash's fields next has work.
+    pub fn field_expiration(&self) -> Expiration {
+        let ttls = self.state.as_ref().and_then(|it| FieldTtlSummary::of(it.kind, &it.value));
+        let ttls = ttls.filter(|_| !planted(Mutant::FieldsNotIndexed));
+        ttls.map_or(Expiration::Never, |ttls| Expiration::At(Expiry(ttls.due_at)))
+    }
+
+    /// Whether the index row with this expiration stands for the fields of the hash as it was read.
+    pub fn has_fields_indexed_at(&self, expiration: Expiration) -> bool {
+        self.indexed_fields == expiration
     }
 
     /// Replaces the key by a string.
@@ -275,6 +318,7 @@ impl TaskRow {
     /// Whether the change of the key needs more than a plain put or delete.
     pub fn needs_rows_entry(&self) -> bool {
         self.indexed != Expiration::Never
+            || self.indexed_fields != Expiration::Never
             || self.expiration() != Expiration::Never
             || self.collection_kind().is_some()
             || self.pages.is_some()
@@ -328,11 +372,17 @@ impl TaskRow {
         self.pages.as_deref_mut()
     }
 
-    /// The changes that keep the indexes in step with the key's expiration (rules 43 and 45).
+    /// The changes that keep the indexes in step with the key's expirations (rules 43, 45 and 85).
     fn index_changes(&self) -> impl Iterator<Item = RowChange> {
-        let (old, new) = (self.indexed, self.expiration());
-        let entry = |expiration| IndexEntry::of(&self.key, expiration).filter(|_| old != new);
-        entry(old).map(|it| it.delete()).into_iter().chain(entry(new).map(|it| it.put()))
+        let old = [self.indexed, self.indexed_fields];
+        let new = [self.expiration(), self.field_expiration()];
+        // Equal deadlines share a row.
+        let only_in = |[key, fields]: [Expiration; 2], other: [Expiration; 2]| {
+            let distinct = std::iter::once(key).chain((fields != key).then_some(fields));
+            let missing = distinct.filter(move |expiration| !other.contains(expiration));
+            missing.filter_map(|expiration| IndexEntry::of(&self.key, expiration))
+        };
+        only_in(old, new).map(|it| it.delete()).chain(only_in(new, old).map(|it| it.put()))
     }
 }
 

@@ -28,6 +28,8 @@ pub struct ScriptProgress {
     pub transaction: u32,
     /// The rows or the time have changed since the rows were checked for expiry.
     pub may_have_expired: bool,
+    /// The undeclared keys that it has just added, whose fields may have expired too.
+    pub added_keys: Vec<Key>,
     /// For each step, what precedes it. It is cleared when the step starts.
     pub boundaries: Vec<StepBoundary>,
     /// The keys that the latest steps were the first to use, until their rows are loaded.

@@ -30,7 +30,7 @@ use self::staging::Staging;
 use super::task::KeyLocks;
 use crate::stats::TransactionStats;
 
-/// An intent that has timed out is queried at this interval.
+/// An intent is queried at this interval once it has timed out, or while a request waits for it.
 const QUERY_INTERVAL: Span = Span::from_millis(100);
 
 /// A transaction counts as blocked once its intent has outlived its timeout by this much.
@@ -176,7 +176,7 @@ impl TransactionTable {
             rows: VecDeque::with_capacity(1),
             last_op: op,
             times_out,
-            next_query: now,
+            next_query: now + QUERY_INTERVAL,
         });
         (prepared.times_out, prepared.last_op) = (times_out, op);
         prepared.rows.push_back(IntentRow { key, intent, bytes });

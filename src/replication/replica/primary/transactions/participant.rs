@@ -6,7 +6,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{PageKey, ResidentRow, is_system};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Op, Revision};
+use tandem_protocol::types::{Key, Op, Revision};
 
 use super::{IntentRow, PreparedIntent, QUERY_INTERVAL, TransactionTable};
 use crate::replica::ReplicaContext;
@@ -111,25 +111,33 @@ impl TransactionTable {
     }
 
     /// Asks the record key sets about the intents that their coordinators have not resolved in
-    /// time. Earlier queries would slow an overloaded cluster further, because all of its intents
-    /// are old (docs/overload.md).
+    /// time, and about those with a key that `is_awaited`. Queries about the others would slow an
+    /// overloaded cluster further, because all of its intents are old (docs/overload.md).
     pub fn query_intents(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         calls: &mut OutgoingCalls,
+        is_awaited: impl Fn(&Key) -> bool,
     ) {
         for (&nonce, prepared) in &mut self.intents {
-            if prepared.times_out.max(prepared.next_query) <= ctx.now
+            let (may_abort, intent) = (prepared.times_out <= ctx.now, &prepared.rows[0].intent);
+            let blocks = || intent.exclusive().chain(&intent.shared).any(&is_awaited);
+            if prepared.next_query <= ctx.now
+                && (may_abort || !prepared.is_staged() && blocks())
                 && !self.resolving.contains_key(&nonce)
                 && !calls.is_in_flight(CallPurpose::Query(nonce))
             {
                 prepared.next_query = ctx.now + QUERY_INTERVAL;
                 let id = Box::new(prepared.id);
-                let command = Command::QueryTransaction { id, may_abort: true };
+                let command = Command::QueryTransaction { id, may_abort };
                 calls.start(ctx, state.set, CallPurpose::Query(nonce), command);
             }
         }
+    }
+
+    pub fn has_timed_out(&self, now: Time, nonce: TransactionNonce) -> bool {
+        self.intents.get(&nonce).is_some_and(|prepared| prepared.times_out <= now)
     }
 
     pub fn intent_id(&self, nonce: TransactionNonce) -> Option<TransactionId> {

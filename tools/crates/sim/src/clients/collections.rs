@@ -4,7 +4,9 @@
 //! strings, and other keys sometimes get a collection, so every command meets every type. Only
 //! queues get nothing but pushes and pops, so that `popped-once` can account for their elements.
 
-use tandem_protocol::collections::hash::HashOperation;
+use tandem_protocol::collections::hash::{
+    FieldPutCondition, FieldTtlAction, FieldTtlChange, FieldTtlCondition, HashOperation,
+};
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
 use tandem_protocol::collections::sorted_set::{
     MemberRange, ScoreCondition, ScoredMember, SortedSetOperation,
@@ -21,7 +23,7 @@ use tandem_protocol::message::{
 use tandem_protocol::placement::key_set;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
-use super::workload::{Operation, Workload, key_in};
+use super::workload::{Operation, TTL_MS_MAX, Workload, key_in};
 use crate::oracle::model::{CONSUMER, GROUP};
 use crate::random::features::Feature;
 use crate::rng::Rng;
@@ -237,6 +239,11 @@ impl Workload {
                     Step::publish(channel, elements[0].clone())
                 }
                 _ if rng.chance(60_000) => self.string_step(rng, key, is_read, elements[0].clone()),
+                ValueKind::Hash
+                    if !is_read && self.features.has(Feature::FieldTtls) && rng.chance(600_000) =>
+                {
+                    field_ttl_step(rng, key, elements)
+                }
                 ValueKind::Hash => hash_step(rng, key, is_read, elements),
                 ValueKind::SortedSet => sorted_set_step(rng, key, is_read, count),
                 ValueKind::Stream if !is_read => stream_step(rng, key, elements),
@@ -305,6 +312,27 @@ fn hash_step(rng: &mut Rng, key: Key, is_read: bool, values: Vec<Value>) -> Step
         (false, _) => HashOperation::Set(fields.into_iter().zip(values).collect()),
     };
     Step::collection(key, &collections::Operation::Hash(operation))
+}
+
+fn field_ttl_step(rng: &mut Rng, key: Key, values: Vec<Value>) -> Step {
+    let fields = names(rng, values.len() as u64);
+    // Short TTLs end while a transaction holds the key.
+    let ttl_ms_max = if rng.chance(500_000) { 20 } else { TTL_MS_MAX };
+    let after = FieldTtlChange::After(rng.between(1, ttl_ms_max));
+    let change = |fields, change, has_ttl| {
+        let condition = FieldTtlCondition { has_ttl, is_later: None };
+        FieldTtlAction::Change { fields, change, condition }
+    };
+    let action = match rng.below(8) {
+        0 => change(fields, FieldTtlChange::Remove, None),
+        1 | 2 => change(fields, after, Some(false)),
+        kind => FieldTtlAction::Put {
+            pairs: fields.into_iter().zip(values).collect(),
+            change: if kind == 3 { FieldTtlChange::Keep } else { after },
+            condition: FieldPutCondition::default(),
+        },
+    };
+    Step::collection(key, &action.into())
 }
 
 fn sorted_set_step(rng: &mut Rng, key: Key, is_read: bool, count: u64) -> Step {

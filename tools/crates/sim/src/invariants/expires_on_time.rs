@@ -1,9 +1,9 @@
 //! A key expires at its deadline, by the TTL clock of the server that acts on it (rule 43).
 //!
 //! A primary deletes a key on its own only if the key is due, attached to a lease, in a cache
-//! (rule 71), or in a deleted namespace (rule 84). No server returns a key that was due when the
-//! request arrived. Every row with an expiration has its index row. `quiescent` checks that every
-//! key that is due is eventually deleted.
+//! (rule 71), in a deleted namespace (rule 84), or a hash whose fields are all due (rule 85). No
+//! server returns a key that was due when the request arrived. Every row with an expiration has its
+//! index row. `quiescent` checks that every key that is due is eventually deleted.
 
 use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::row::{Expiration, RowChange};
@@ -11,9 +11,10 @@ use tandem_protocol::system::IndexEntry;
 use tandem_protocol::time::Time;
 
 use super::Invariant;
+use super::fields_expire::expires_last_field;
 use crate::oracle::commits::Commit;
 use crate::oracle::{Fact, GroundTruth};
-use crate::storage::caches::is_in_cache;
+use crate::storage::caches::may_be_evicted;
 
 #[derive(Clone, Debug, Default)]
 pub struct ExpiresOnTime;
@@ -43,7 +44,10 @@ impl Invariant for ExpiresOnTime {
             });
             let is_purged = NamespacePrefix::split(&row.key)
                 .is_some_and(|(prefix, _)| truth.deleted_namespaces.contains(&prefix));
-            if is_early && !is_purged && !(truth.has_caches && is_in_cache(&row.key)) {
+            let has_ttl =
+                before.keys.get(&row.key).is_some_and(|it| it.expiration != Expiration::Never);
+            let is_evicted = truth.has_caches && may_be_evicted(&row.key, has_ttl);
+            if is_early && !is_purged && !is_evicted && !expires_last_field(commit, &row.key) {
                 return Err(format!("deletes {:?} early: {:?}", row.key, before.keys[&row.key]));
             }
         }

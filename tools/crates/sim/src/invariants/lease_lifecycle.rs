@@ -15,6 +15,7 @@ use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
 
 use super::Invariant;
+use super::fields_expire::expires_fields;
 use crate::oracle::GroundTruth;
 use crate::oracle::commits::Commit;
 use crate::oracle::state::{State, user_changes};
@@ -46,7 +47,7 @@ impl Invariant for LeaseLifecycle {
                     commit.after.holds(lease.nonce) && !commit.before.holds(lease.nonce)
                 }),
             };
-            if !is_allowed {
+            if !is_allowed && !expires_fields(commit, &row.key) {
                 return Err(format!(
                     "changes {:?}, but neither ends nor grants its lease",
                     row.key

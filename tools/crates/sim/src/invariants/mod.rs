@@ -20,6 +20,7 @@ pub mod cuts_ordered;
 pub mod damage_repaired;
 pub mod epochs_grow;
 pub mod expires_on_time;
+pub mod fields_expire;
 pub mod full_refuses;
 pub mod healed;
 pub mod incarnations_grow;
@@ -170,6 +171,7 @@ pub struct RowInvariants {
     pub cuts_consistent: cuts_consistent::CutsConsistent,
     pub cuts_ordered: cuts_ordered::CutsOrdered,
     expires_on_time: expires_on_time::ExpiresOnTime,
+    fields_expire: fields_expire::FieldsExpire,
     pub intents_fit: intents_fit::IntentsFit,
     lease_lifecycle: lease_lifecycle::LeaseLifecycle,
     locks_hold: locks_hold::LocksHold,
@@ -206,6 +208,7 @@ impl RowInvariants {
         check_either(&mut self.messages_once, at, fact, commit, truth)?;
         check_either(&mut self.commits_visible, at, fact, commit, truth)?;
         check_either(&mut self.expires_on_time, at, fact, commit, truth)?;
+        check_either(&mut self.fields_expire, at, fact, commit, truth)?;
         check_either(&mut self.lease_lifecycle, at, fact, commit, truth)?;
         check_either(&mut self.serializable, at, fact, commit, truth)?;
         check_either(&mut self.changes_dated, at, fact, commit, truth)?;

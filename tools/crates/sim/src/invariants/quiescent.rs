@@ -1,14 +1,14 @@
 //! Liveness: once the cluster has healed and the clients have stopped, nothing is left half done.
 //!
-//! There is no intent, transaction record, revoked lease or garbage. No key or lease is past its
-//! deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock. No
-//! server is a learner, or has data of a key set of which it is not a member. No primary has a
+//! There is no intent, transaction record, revoked lease or garbage. No key, field or lease is past
+//! its deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock.
+//! No server is a learner, or has data of a key set of which it is not a member. No primary has a
 //! reservation or an upload.
 
 use tandem_protocol::message::LeaseState;
 use tandem_protocol::row::Expiration;
 use tandem_protocol::space::DataSize;
-use tandem_protocol::types::{Configuration, Expiry, KeySet, ServerId};
+use tandem_protocol::types::{Configuration, Expiry, Key, KeySet, ServerId};
 use tandem_replication::replica::Replica;
 
 use crate::oracle::GroundTruth;
@@ -68,8 +68,12 @@ fn leftover(set: KeySet, now: Expiry, truth: &GroundTruth) -> Option<String> {
         });
         found.map(|it| format!("the key {it:?}"))
     };
+    let field = || {
+        let is_due = |key: &&Key| state.field_deadlines(key).values().any(|it| *it <= now);
+        state.keys.keys().find(is_due).map(|key| format!("a field of {key:?}"))
+    };
     let garbage = || state.garbage.iter().next().map(|it| format!("the garbage {it:?}"));
-    intent.or_else(record).or_else(lease).or_else(key).or_else(garbage)
+    intent.or_else(record).or_else(lease).or_else(key).or_else(field).or_else(garbage)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ pub mod model;
 mod parts;
 pub mod primary_only;
 mod probes;
+pub mod returned;
 pub mod row_history;
 pub mod semantics;
 pub mod state;

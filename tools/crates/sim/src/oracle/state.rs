@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use tandem_protocol::collections::{CollectionSummary, PageNumber, Subtree};
+use tandem_protocol::collections::{CollectionSummary, PageNumber, Subtree, ValueKind};
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::merged::VersionKey;
 use tandem_protocol::message::{LeaseState, Outcome, SetRevision, TransactionNonce};
@@ -18,7 +18,7 @@ use tandem_protocol::types::{
     EntryChange, Expiry, Key, LogEntryId, ReplicationLogEntry, Revision, Value, Written,
 };
 
-use super::model::{CollectionModel, PageRows};
+use super::model::{CollectionModel, FieldDeadlines, PageRows, field_deadlines};
 use super::{WriteId, fingerprint, write_id};
 
 /// A committed entry.
@@ -273,6 +273,14 @@ impl State {
     pub fn collection(&self, key: &Key) -> Option<CollectionModel> {
         let row = self.keys.get(key)?;
         CollectionModel::read(row.kind, &row.value, |page| self.pages.get(&page).cloned())
+    }
+
+    /// Empty unless `key` is an intact hash.
+    #[must_use]
+    pub fn field_deadlines(&self, key: &Key) -> FieldDeadlines {
+        let hash = self.keys.get(key).filter(|row| row.kind == ValueKind::Hash);
+        let page = |page| self.pages.get(&page).cloned();
+        hash.and_then(|row| field_deadlines(&row.value, page)).unwrap_or_default()
     }
 
     /// The pages that the header of `key` refers to, directly or not.

@@ -84,6 +84,8 @@ named_enum! {
         Liveness = "liveness",
         /// An operator creates, changes and deletes namespaces, which Redis clients use meanwhile.
         Namespaces = "namespaces",
+        /// The fields of hashes get TTLs. It needs `Collections`.
+        FieldTtls = "field-ttls",
     }
 }
 
@@ -141,7 +143,7 @@ impl Features {
         // These have their own generator, so that they do not change the rest of a seed's world.
         let mut own = Rng::new(rng.clone().next_u64() ^ u64::from_be_bytes(*b"liveness"));
         let is_drawn = |feature: &Feature| match feature {
-            Feature::Liveness | Feature::Namespaces => own.chance(500_000),
+            Feature::Liveness | Feature::Namespaces | Feature::FieldTtls => own.chance(500_000),
             _ => rng.chance(share_of(*feature)),
         };
         Feature::ALL.into_iter().filter(is_drawn).collect()

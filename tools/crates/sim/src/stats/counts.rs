@@ -123,6 +123,8 @@ named_enum! {
         /// lease.
         OverwrittenCollections = "overwritten_collections",
         ExpiredCollections = "expired_collections",
+        /// Fields of hashes that were deleted at their deadline.
+        ExpiredFields = "expired_fields",
         /// Entries that deleted the pages of a garbage row.
         GarbageDeletions = "garbage_deletions",
         OpeningsWithGarbage = "openings_with_garbage",

@@ -13,6 +13,7 @@ use super::counts::Count;
 use super::coverage::Milestone;
 use crate::Node;
 use crate::oracle::commits::{Attempt, Commit};
+use crate::oracle::state::State;
 use crate::oracle::{Committed, Fact};
 use crate::world::World;
 
@@ -68,6 +69,11 @@ impl World {
         self.counts.add(Count::CollectionWrites, headers.count() as u64);
         self.counts.add(Count::OverwrittenCollections, strings.filter(has_pages).count() as u64);
         self.counts.add(Count::ExpiredCollections, expired.filter(has_pages).count() as u64);
+        let expiring = |state: &State, row: &RowChange| state.field_deadlines(&row.key).len();
+        let fields = commit
+            .own_changes()
+            .map(|row| expiring(before, row).saturating_sub(expiring(after, row)));
+        self.counts.add(Count::ExpiredFields, fields.sum::<usize>() as u64);
         self.counts.add(Count::IntentsWithPages, prepares_pages.into());
         self.counts.add(Count::GarbageDeletions, deletes_garbage.into());
     }

@@ -1,6 +1,6 @@
 //! The caches of a world, and the requests to evict from them (rule 71).
 
-use tandem_protocol::settings::{CacheRule, CacheRules, EvictionRequest};
+use tandem_protocol::settings::{CacheRule, CacheRules, EvictionPolicy, EvictionRequest};
 use tandem_protocol::types::{Key, KeySet, ServerId};
 use tandem_replication::effect::WorkerInput;
 
@@ -11,13 +11,19 @@ use crate::world::node::Input;
 
 /// Prefixes of the workload's keys. One key set has a cache with exceptions, and one has two
 /// caches.
-const CACHES: [&str; 3] = ["0/", "1/0", "1/2"];
+const CACHES: [(&str, EvictionPolicy); 3] = [
+    ("0/", EvictionPolicy::AllKeysLru),
+    ("1/0", EvictionPolicy::Expiry),
+    ("1/2", EvictionPolicy::VolatileLru),
+];
 const EXCEPTIONS: [&str; 2] = ["0/1", "0/queue"];
 
 /// The oracle's own reading of the rules.
-pub(crate) fn is_in_cache(key: &Key) -> bool {
+pub(crate) fn may_be_evicted(key: &Key, has_ttl: bool) -> bool {
     let has = |prefix: &str| key.starts_with(prefix.as_bytes());
-    CACHES.into_iter().any(has) && !EXCEPTIONS.into_iter().any(has)
+    let evicts =
+        |(prefix, policy)| has(prefix) && (has_ttl || policy != EvictionPolicy::VolatileLru);
+    CACHES.into_iter().any(evicts) && !EXCEPTIONS.into_iter().any(has)
 }
 
 impl World {
@@ -26,12 +32,15 @@ impl World {
         let node = Node::Server(server);
         let Some(process) = self.alive_at(node) else { return };
         self.record(Fact::CachesDefined);
-        let rule = |prefix| {
+        let rule = |(prefix, policy)| {
             let except = EXCEPTIONS.into_iter().filter(|it| it.starts_with(prefix)).map(Key::from);
-            (Key::from(prefix), CacheRule { bytes_max: None, except: Vec::from_iter(except) })
+            (
+                Key::from(prefix),
+                CacheRule { bytes_max: None, except: Vec::from_iter(except), policy },
+            )
         };
         let request = |set: u16| {
-            let cache = is_for_size.then(|| CACHES[usize::from(set) % CACHES.len()].into());
+            let cache = is_for_size.then(|| CACHES[usize::from(set) % CACHES.len()].0.into());
             EvictionRequest { set: KeySet(set), cache, bytes }
         };
         let rules = WorkerInput::Caches(CacheRules(CACHES.map(rule).into()));

@@ -5,7 +5,7 @@
 
 use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_protocol::Machine;
-use tandem_protocol::message::{KeyFootprint, PeerMessage, Refusal, Reply, Request, ToMeta};
+use tandem_protocol::message::{PeerMessage, Refusal, Reply, Request, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::system::is_system;
@@ -25,6 +25,7 @@ use super::node::{Input, Target};
 use crate::clients::ClientMachine;
 use crate::network::calls::{CALL_LINK, Caller};
 use crate::network::{Channel, Payload};
+use crate::oracle::returned::{is_plain_read, returned_keys};
 use crate::oracle::{Fact, OperationId, TransactionStep, write_id};
 use crate::stats::counts::Count;
 use crate::stats::coverage::Milestone;
@@ -106,7 +107,7 @@ impl World {
         let Some(running) = self.running_mut(server) else { return };
         match input {
             WorkerInput::Request { handle, request } => {
-                if let (KeyFootprint::Read(_), Some(clock)) = (request.command.footprint(), clock) {
+                if let Some(clock) = clock.filter(|_| is_plain_read(&request.command)) {
                     running.read_arrivals.insert(*handle, clock);
                 }
                 running.unanswered.extend(sent.map(|request| (*handle, request)));
@@ -273,12 +274,12 @@ impl World {
             self.counts.add(Count::WritesRefusedForSpace, 1);
         }
         let arrival = self.running_mut(server).and_then(|it| it.read_arrivals.remove(&handle));
-        if let Reply::Found { revision, .. } | Reply::FoundWithTtl { revision, .. } = answer
-            && let Some((key, clock)) =
-                request.command.key().zip(arrival.min(self.ttl_clock(server)))
+        if let Some(clock) = arrival.min(self.ttl_clock(server))
             && !self.is_below_write_floor(server, set)
         {
-            self.record(Fact::Returned { set, key, revision, clock });
+            for (key, revision) in returned_keys(&request.command, &answer) {
+                self.record(Fact::Returned { set, key, revision, clock });
+            }
         }
         self.record_reply(server, process, &request, &answer);
         if handle.link == CALL_LINK {

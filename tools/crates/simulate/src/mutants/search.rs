@@ -94,6 +94,7 @@ const SPECIAL_FEATURES: &[Feature] = {
         Damage,
         Liveness,
         Namespaces,
+        FieldTtls,
     ]
 };
 
@@ -105,7 +106,12 @@ fn needed_features(mutant: Mutant) -> Features {
         Mutant::FloorNotRepeated => &[Replication],
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => &[Counts, CrossShard],
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => &[Backpressure],
-        Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey => &[Caches, Leases, Updates],
+        Mutant::EvictsProtectedKey | Mutant::EvictsLeasedKey | Mutant::EvictsKeyWithoutTtl => {
+            &[Caches, Leases, Updates]
+        }
+        Mutant::ExpiredFieldRead | Mutant::FieldsNotIndexed | Mutant::FieldsExpireEarly => {
+            &[Collections, CrossShard, FieldTtls]
+        }
         Mutant::AuthKeepsIdentity | Mutant::FunctionCopyKept | Mutant::SubscribersNotResent => {
             &[Redis, Users]
         }

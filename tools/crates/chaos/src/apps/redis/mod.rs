@@ -8,6 +8,7 @@ mod batches;
 pub mod connection;
 mod counters;
 mod eviction;
+mod field_ttls;
 mod isolation;
 mod order;
 mod programs;
@@ -91,6 +92,7 @@ impl RedisApp {
             Arc::new(queues::JobQueues::new(key_sets, !arguments.check_stalls)),
             Arc::new(isolation::Isolation::new(context, arguments)?),
             Arc::new(eviction::Eviction::default()),
+            Arc::new(field_ttls::FieldTtls::default()),
         ];
         if context.has_users {
             all.push(Arc::new(users::Users::new(context)));

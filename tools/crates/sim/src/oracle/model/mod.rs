@@ -19,6 +19,7 @@ use tandem_protocol::collections::{
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
 
+pub use hash::FieldDeadlines;
 pub use stream::{CONSUMER, GROUP};
 
 /// The page rows of one key set.
@@ -28,7 +29,7 @@ pub type PageRows = BTreeMap<PageKey, Value>;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum CollectionModel {
     List(VecDeque<Value>),
-    Hash(BTreeMap<Value, Value>),
+    Hash(hash::HashModel),
     /// The workload's scores are integers.
     SortedSet(BTreeMap<Value, i64>),
     /// `None` until the stream is created.
@@ -43,6 +44,29 @@ impl<F: Fn(PageKey) -> Option<Value>> PageSource for StoredPages<F> {
     fn page(&self, collection: CollectionId, page: PageNumber) -> Option<Value> {
         self.0(PageKey { collection, page })
     }
+}
+
+impl<F: Fn(PageKey) -> Option<Value>> StoredPages<F> {
+    fn execute(
+        &self,
+        operation: &Operation,
+        kind: ValueKind,
+        header: &Value,
+    ) -> Option<OperationReply> {
+        let unused_id = CollectionId::default();
+        let context =
+            ExecutionContext { pages: self, unused_id, limits: CollectionLimits::UNLIMITED };
+        collections::execute(operation, Some((kind, header)), context).ok().map(|it| it.reply)
+    }
+}
+
+/// Reads the deadlines of a stored hash. Returns `None` if it is not intact.
+pub fn field_deadlines(
+    header: &Value,
+    pages: impl Fn(PageKey) -> Option<Value>,
+) -> Option<FieldDeadlines> {
+    let pages = StoredPages(pages);
+    Some(hash::read(|operation| pages.execute(&operation, ValueKind::Hash, header))?.1)
 }
 
 impl CollectionModel {
@@ -70,14 +94,11 @@ impl CollectionModel {
         header: &Value,
         pages: impl Fn(PageKey) -> Option<Value>,
     ) -> Option<CollectionModel> {
-        let (pages, unused_id) = (&StoredPages(pages), CollectionId::default());
-        let context = ExecutionContext { pages, unused_id, limits: CollectionLimits::UNLIMITED };
-        let read = |operation| {
-            collections::execute(&operation, Some((kind, header)), context).ok().map(|it| it.reply)
-        };
+        let pages = StoredPages(pages);
+        let read = |operation| pages.execute(&operation, kind, header);
         Some(match kind {
             ValueKind::List => CollectionModel::List(list::read(read)?),
-            ValueKind::Hash => CollectionModel::Hash(hash::read(read)?),
+            ValueKind::Hash => CollectionModel::Hash(hash::read(read)?.0),
             ValueKind::SortedSet => CollectionModel::SortedSet(sorted_set::read(read)?),
             ValueKind::Stream => CollectionModel::Stream(Some(stream::read(read)?)),
             ValueKind::PagedString => {

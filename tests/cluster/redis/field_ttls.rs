@@ -1,0 +1,67 @@
+//! Goal: the TTLs of hash fields work on every route, and survive a failover and a copy (rule 85).
+//! Method: TTLs of a millisecond and of an hour, so that no reply depends on timing.
+
+use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
+use tandem_local::{ClusterSpec, Role};
+
+use super::{start_connected, start_with_spec, text, texts, until_reply};
+use crate::cluster::harness::sidecar::{Redis, ok};
+use crate::cluster::harness::{busiest, client, until_healthy};
+
+fn integers(numbers: &[i64]) -> OwnedFrame {
+    Array(numbers.iter().copied().map(Integer).collect())
+}
+
+/// Whether each of the fields `a` and `b` has a TTL of about an hour.
+fn lasts_an_hour(redis: &mut Redis, key: &str) -> Vec<bool> {
+    let Array(ttls) = redis.ask(&["HTTL", key, "FIELDS", "2", "a", "b"]) else { panic!("no TTLs") };
+    ttls.iter().map(|ttl| matches!(ttl, Integer(3_000..=3_600))).collect()
+}
+
+#[test]
+fn fields_expire_with_events_on_every_route() {
+    let (_cluster, sidecar, mut redis) = start_connected(8, &[]);
+    let (mut events, channel) = (sidecar.connect(), "__keyspace@0__:user");
+    events.ask(&["SUBSCRIBE", channel]);
+    let replies = redis.pipeline(&["HSET user a 1 b 2", "HPEXPIRE user 1 FIELDS 2 a absent"]);
+    assert_eq!(replies, [Integer(2), integers(&[1, -2])]);
+    for event in ["hset", "hexpire", "hexpired"] {
+        assert_eq!(events.receive(), texts(&["message", channel, event]));
+    }
+    assert_eq!(redis.ask(&["HGETALL", "user"]), texts(&["b", "2"]));
+
+    // At a primary, and in the sidecar.
+    let script = "for _, key in ipairs(KEYS) do \
+                  redis.call('hsetex', key, 'px', 1, 'fields', 1, 'a', 1) \
+                  redis.call('hsetex', key, 'ex', 3600, 'fields', 1, 'b', 1) \
+                  end return redis.call('hget', KEYS[1], 'a')";
+    for keys in [&["1", "one"][..], &["4", "two", "three", "four", "five"]] {
+        assert_eq!(redis.ask(&[&["EVAL", script], keys].concat()), text("1"));
+        until_reply(&mut redis, &format!("HLEN {}", keys[1]), &Integer(1));
+        assert_eq!(lasts_an_hour(&mut redis, keys[1]), [false, true]);
+    }
+    assert_eq!(redis.ask_line("HGETEX user PX 1 FIELDS 1 b"), texts(&["2"]));
+    until_reply(&mut redis, "EXISTS user", &Integer(0));
+}
+
+#[test]
+fn ttls_of_fields_survive_copies_and_a_failover() {
+    let (mut cluster, sidecar) = start_with_spec(&ClusterSpec::default(), &["--timeout", "60s"]);
+    let mut redis = sidecar.connect();
+    redis.pipeline(&["HSET user a 1 b 2", "HEXPIRE user 3600 FIELDS 1 a", "COPY user copied"]);
+    assert_eq!(redis.pipeline(&["COPY user old", "RENAME old renamed"])[1], ok());
+    assert!(matches!(redis.ask(&["DUMP", "user"]), BulkString(_)));
+    let restore = "return redis.call('restore', KEYS[2], 0, redis.call('dump', KEYS[1]))";
+    assert_eq!(redis.ask(&["EVAL", restore, "2", "user", "restored"]), ok());
+    let brief = Vec::from_iter((0..20).map(|key| format!("HSETEX {key} PX 500 FIELDS 1 a 1")));
+    redis.pipeline(&Vec::from_iter(brief.iter().map(String::as_str)));
+
+    cluster
+        .kill(Role::Server(busiest(&until_healthy(&client(&cluster)))))
+        .expect("a running server");
+    until_healthy(&client(&cluster));
+    until_reply(&mut redis, "DBSIZE", &Integer(4));
+    for key in ["user", "copied", "renamed", "restored"] {
+        assert_eq!(lasts_an_hour(&mut redis, key), [true, false], "{key}");
+    }
+}

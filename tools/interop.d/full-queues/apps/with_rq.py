@@ -1,0 +1,26 @@
+"""Prints the number of each job that is accepted. Servers measure a namespace at intervals."""
+
+import itertools
+import os
+import time
+
+from redis.exceptions import OutOfMemoryError
+from rq import Queue
+
+from redis import Redis
+
+
+def work(number: int, _data: bytes) -> None:
+    with open(os.environ["DONE_FILE"], "a") as file:
+        file.write(f"{number}\n")
+
+
+if __name__ == "__main__":
+    queue = Queue(connection=Redis.from_url(os.environ["REDIS_URL"]))
+    for number in itertools.count():
+        try:
+            queue.enqueue("with_rq.work", number, os.urandom(5_000))
+        except OutOfMemoryError:
+            break
+        print(number)
+        time.sleep(0.02)
