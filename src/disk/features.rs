@@ -22,7 +22,7 @@ pub enum StorageFeature {
     LostWrites,
     /// The keys of namespaces, and their list in the cluster settings (rules 83 and 84).
     Namespaces,
-    /// Hashes whose fields have TTLs, which an older primary would not maintain (rule 85).
+    /// Hashes whose fields have TTLs, which an older primary would not maintain (rule 86).
     FieldTtls,
 }
 

@@ -75,7 +75,7 @@ impl Assessment {
             let shown = text::escaped(name.replace('|', " ").to_uppercase().as_bytes()).to_string();
             let used = format!("{shown} has had {}", counted(count, "call"));
             if matches!(command, "flushall" | "flushdb") {
-                self.note(format!("{used}: the sidecar needs --resp-flush for it"));
+                self.note(format!("{used}: the shared keyspace needs --resp-flush for it"));
             } else if name == "config|set" {
                 self.note(format!(
                     "{used}: the sidecar refuses the parameters that it cannot honour, such as \

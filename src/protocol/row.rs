@@ -103,7 +103,7 @@ pub fn length_of(kind: ValueKind, value: &Value) -> u64 {
     }
 }
 
-/// When the next field of a hash expires (rule 85).
+/// When the next field of a hash expires (rule 86).
 #[must_use]
 #[inline]
 pub fn next_field_deadline(kind: ValueKind, value: &Value) -> Option<Expiry> {

@@ -1,4 +1,4 @@
-//! The deadlines of a hash's fields (rule 85).
+//! The deadlines of a hash's fields (rule 86).
 //!
 //! ```text
 //!   tree 1:   hashed field -> deadline

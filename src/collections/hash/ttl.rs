@@ -1,4 +1,4 @@
-//! The operations on the TTLs of a hash's fields (rule 85). Times are milliseconds on the cluster's
+//! The operations on the TTLs of a hash's fields (rule 86). Times are milliseconds on the cluster's
 //! TTL clock, which is Unix time.
 //!
 //! A field exists until `DeleteExpired` has deleted it, even if its deadline has passed.

@@ -538,6 +538,6 @@ pub enum ToServer {
     /// sharded namespace (rule 84).
     NamespaceExcess(Vec<(NamespacePrefix, u64)>),
     /// The features that all servers have, as far as they have connected. Sent on every link and
-    /// after each change (rule 85). Requires `FEATURE_FIELD_TTLS`.
+    /// after each change (rule 86). Requires `FEATURE_FIELD_TTLS`.
     CommonFeatures(u64),
 }

@@ -90,7 +90,7 @@ pub const FEATURE_CHANNEL_DATABASES: u64 = 1 << 54;
 pub const FEATURE_NAMESPACES: u64 = 1 << 55;
 
 /// A server that maintains the TTLs of hash fields, or a metaserver that reports whether all
-/// servers do (rule 85).
+/// servers do (rule 86).
 pub const FEATURE_FIELD_TTLS: u64 = 1 << 56;
 
 /// All features of this build.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::ClusterSettings;
+use super::{ClusterSettings, EvictionPolicy};
 use crate::database::Database;
 use crate::message::OnPending;
 use crate::types::Key;
@@ -97,6 +97,9 @@ impl ClusterSettings {
             let cache = format!("cache.{database}.{}", quoted(name));
             lines.push(cache.clone());
             lines.extend(rule.bytes_max.map(|bytes| format!("{cache}.size = {bytes}")));
+            if rule.policy != EvictionPolicy::default() {
+                lines.push(format!("{cache}.policy = {:?}", rule.policy.name()));
+            }
             let except = |key: &Key| format!("{cache}.except = {}", quoted(Database::split(key).1));
             lines.extend(rule.except.iter().map(except));
         }

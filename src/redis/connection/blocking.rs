@@ -131,7 +131,7 @@ impl RespConnection {
             let left = deadline.map(|deadline| Duration::from(deadline.since(clock::now())));
             let signal = tokio::select! {
                 biased;
-                () = self.wait() => continue,
+                () = self.wait(true) => continue,
                 signal = place.signal() => signal,
                 () = tokio::time::sleep(left.unwrap_or_default()), if left.is_some() => {
                     WaiterSignal::End(RespReply::NullArray)

@@ -122,7 +122,7 @@ impl RespConnection {
             if self.socket.is_closing || self.socket.input.has_ended() {
                 break;
             }
-            self.wait().await;
+            self.wait(false).await;
         }
         if self.server.is_draining() && !self.subscriptions.is_empty() {
             Box::pin(self.subscriptions.deliver_published(&mut self.socket, &self.runner)).await;
@@ -196,7 +196,7 @@ impl RespConnection {
     }
 
     /// Waits until the client sends or reads, a subscription has messages, or the sidecar drains.
-    async fn wait(&mut self) {
+    async fn wait(&mut self, is_blocked: bool) {
         if !self.socket.reserve_input() {
             let message = "ERR the sidecar's buffer for incomplete commands is full; retry later";
             return self.socket.close_with(RespReply::error(message));
@@ -212,8 +212,8 @@ impl RespConnection {
                 replies: std::mem::take(&mut socket.output.buffer),
             });
         }
-        // As in Redis, a client that waits for messages is never idle.
-        let may_be_idle = subscriptions.is_empty();
+        // As in Redis, a client that waits for messages or elements is never idle.
+        let may_be_idle = subscriptions.is_empty() && !is_blocked;
         let mut is_idle = false;
         let messages = tokio::select! {
             biased;

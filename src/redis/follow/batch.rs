@@ -68,6 +68,8 @@ pub struct FollowBatch {
     /// For each hash, the earliest expiry time of the fields that the commands need. The hash is
     /// stale unless the batch commits before it.
     pub needed_fields: BTreeMap<Bytes, i64>,
+    /// The hashes that the commands so far may leave empty if they run after this time.
+    pub emptied_from: BTreeMap<Bytes, i64>,
     pub changes: TrackedChanges,
     /// The number of commands and snapshot items that are left out on request.
     pub skipped: u64,

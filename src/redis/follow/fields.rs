@@ -56,12 +56,20 @@ impl BatchPlanner<'_> {
         else {
             return false;
         };
-        if !name.starts_with('h') || OVERWRITING_COMMANDS.contains(&name) {
+        if !name.starts_with('h') {
+            return false;
+        }
+        self.require_key_ttl(key);
+        if OVERWRITING_COMMANDS.contains(&name) {
             return false;
         }
         let Some(Operation::Hash(operation)) = encoded.decode() else { return false };
         match operation {
             HashOperation::Remove(fields) | HashOperation::Take(fields) => {
+                if let Some(latest) = self.deadline_of(key, None) {
+                    // The remaining fields may be among those that have expired already.
+                    self.note_may_empty(key, latest.min(self.now_ms));
+                }
                 let soon = self.now_ms + self.margin_ms + FIELD_CLOCK_TOLERANCE_MS;
                 let expires =
                     |it: &Bytes| self.deadline_of(key, Some(it)).is_some_and(|at| at <= soon);
@@ -101,6 +109,7 @@ impl BatchPlanner<'_> {
             FieldTtlChange::After(ttl_ms) => self.now_ms.unsigned_abs().saturating_add(ttl_ms),
             FieldTtlChange::Keep | FieldTtlChange::Remove => return,
         };
+        self.note_may_empty(key, i64::try_from(new).unwrap_or(i64::MAX));
         // A condition need not have held for every field.
         let deadlines = Vec::from_iter(fields.into_iter().map(|field| {
             let old = self.deadline_of(key, Some(&field)).map_or(new, i64::unsigned_abs);
@@ -109,10 +118,28 @@ impl BatchPlanner<'_> {
         self.track_fields(key, deadlines);
     }
 
+    fn note_may_empty(&mut self, key: &Bytes, from_ms: i64) {
+        let earliest = self.batch.emptied_from.entry(key.clone()).or_insert(from_ms);
+        *earliest = from_ms.min(*earliest);
+    }
+
+    /// A hash that an earlier command of the batch has emptied would return without its TTL.
+    fn require_key_ttl(&mut self, key: &Bytes) {
+        if let TrackedState::Expires(_) = self.state_of(KeyHash::of(key))
+            && let Some(&from_ms) = self.batch.emptied_from.get(key)
+        {
+            self.require_before(key, from_ms);
+        }
+    }
+
+    fn require_before(&mut self, key: &Bytes, deadline_ms: i64) {
+        let earliest = self.batch.needed_fields.entry(key.clone()).or_insert(deadline_ms);
+        *earliest = deadline_ms.min(*earliest);
+    }
+
     fn require_fields(&mut self, key: &Bytes, fields: &[Bytes]) {
         if let Some(first) = fields.iter().filter_map(|it| self.deadline_of(key, Some(it))).min() {
-            let deadline = self.batch.needed_fields.entry(key.clone()).or_insert(first);
-            *deadline = first.min(*deadline);
+            self.require_before(key, first);
         }
     }
 }

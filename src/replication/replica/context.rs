@@ -69,7 +69,7 @@ pub struct KeyValueRules {
     pub exhausted_namespaces: BTreeSet<NamespacePrefix>,
     /// See `WorkerInput::HadFormat1`.
     pub had_format_1: bool,
-    /// No server is known to lack the TTLs of hash fields (rule 85).
+    /// No server is known to lack the TTLs of hash fields (rule 86).
     pub has_field_ttls: bool,
 }
 

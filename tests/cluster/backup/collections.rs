@@ -163,7 +163,7 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     assert!(as_text("h").assert_code(2).stderr.contains("\"hash\""));
     assert_eq!(as_text("--strings-only").stdout.lines().count(), 1);
     let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
-    assert_eq!(counts, json!({ "done": 6, "not_done": 0, "unknown": 0, "skipped": 2 }));
+    assert_eq!(counts, json!({ "done": 7, "not_done": 0, "unknown": 0, "skipped": 1 }));
     assert!(matches!(redis.ask(&["FUNCTION", "LIST"]), OwnedFrame::Array(all) if all.len() == 1));
     assert_eq!(
         redis.pipeline(&["PFADD visitors b", "PFCOUNT visitors"])[1],

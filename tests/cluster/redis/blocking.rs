@@ -152,3 +152,15 @@ fn consumers_receive_each_element_once_across_failovers() {
     received.sort_unstable();
     assert_eq!(received, Vec::from_iter(0..ELEMENTS));
 }
+
+#[test]
+fn the_idle_timeout_spares_a_blocked_client() {
+    let (_cluster, sidecar, mut blocked) = super::start_connected(1, &[]);
+    assert_eq!(blocked.ask_line("CONFIG SET timeout 1"), super::ok());
+    blocked.send(&["BLPOP", "jobs", "0"]);
+    let mut idle = sidecar.connect();
+    assert_eq!(idle.ask_line("PING"), OwnedFrame::SimpleString(b"PONG".into()));
+    assert_eq!(std::io::Read::read(&mut idle.stream(), &mut [0]).ok(), Some(0));
+    sidecar.connect().ask_line("RPUSH jobs one");
+    assert_eq!(blocked.receive(), super::texts(&["jobs", "one"]));
+}

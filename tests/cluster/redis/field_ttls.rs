@@ -1,4 +1,4 @@
-//! Goal: the TTLs of hash fields work on every route, and survive a failover and a copy (rule 85).
+//! Goal: the TTLs of hash fields work on every route, and survive a failover and a copy (rule 86).
 //! Method: TTLs of a millisecond and of an hour, so that no reply depends on timing.
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};

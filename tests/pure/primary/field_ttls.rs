@@ -1,5 +1,5 @@
 //! Goal: fields expire on time, a mass expiry is one entry, and no field gets a TTL while a server
-//! could not maintain it (rule 85).
+//! could not maintain it (rule 86).
 //! Method: virtual time, and direct inspection of the store.
 
 use tandem_protocol::collections::hash::{

@@ -232,6 +232,7 @@ def fields_keep_their_ttls(migration: Migration) -> None:
     until_copied("HLEN late", "2")
     importer.send_signal(signal.SIGSTOP)
     kept = text_of(SOURCE_PORT, "HINCRBY late b 1", "HPERSIST late FIELDS 1 a")
+    ask(SOURCE_PORT, "HSETEX emptied PX 500 FIELDS 1 a 1", "EXPIRE emptied 600", "HSET emptied b 1")
     until("the expiry in Tandem", 60, lambda: text_of(PORT, "EXISTS late") == "0")
     importer.send_signal(signal.SIGCONT)
 

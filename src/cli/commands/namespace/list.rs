@@ -53,6 +53,9 @@ impl ClientTask for ShowArgs {
         let mut text = status::namespaces::table(&overview, [found].into_iter());
         let flush = if found.options.may_flush { "on" } else { "off" };
         text += &format!("databases: {}\nFLUSHDB and FLUSHALL: {flush}", found.options.databases);
+        if !found.options.cache_databases.is_empty() {
+            text += &format!("\ncache policy: {}", found.options.cache_policy.name());
+        }
         if passwords > 1 {
             text += "\nThe previous password is still valid; see `rotate-password --retire`.";
         }

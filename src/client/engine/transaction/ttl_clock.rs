@@ -1,4 +1,4 @@
-//! The time at which a transaction evaluates operations on the TTLs of hash fields (rule 85).
+//! The time at which a transaction evaluates operations on the TTLs of hash fields (rule 86).
 
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Outcome, Refusal, Reply, TransactionNonce};

@@ -61,7 +61,7 @@ pub struct ExpiryProgress {
     /// The turn that is requested from the scheduler.
     scheduled: Option<Time>,
     last_turn: Time,
-    /// The hashes whose fields are due (rule 85). The index is not read until they have had a turn.
+    /// The hashes whose fields are due (rule 86). The index is not read until they have had a turn.
     pub hashes: VecDeque<Key>,
     /// The rows that this turn has changed in hashes.
     hash_rows: usize,

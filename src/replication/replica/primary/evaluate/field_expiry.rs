@@ -1,4 +1,4 @@
-//! Deletes the expired fields of one hash, in one entry of bounded size (rule 85).
+//! Deletes the expired fields of one hash, in one entry of bounded size (rule 86).
 
 use tandem_protocol::collections::hash::FieldTtlAction;
 use tandem_protocol::collections::{CollectionChange, KeyEvent, Operation, Stop};

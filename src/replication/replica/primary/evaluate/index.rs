@@ -15,7 +15,7 @@ pub struct CleanedPage {
     /// The number of index rows whose key has another expiration, or does not exist.
     pub stale: usize,
     pub deleted: Vec<Key>,
-    /// The hashes whose fields the rows stand for (rule 85).
+    /// The hashes whose fields the rows stand for (rule 86).
     pub hashes: Vec<Key>,
 }
 

@@ -31,7 +31,7 @@ pub enum Job {
 pub enum KeyUpkeep {
     /// Deletes the key if it has expired (rule 43).
     Expire,
-    /// Deletes the expired fields of a hash (rule 85). A retry frees the space of only one, because
+    /// Deletes the expired fields of a hash (rule 86). A retry frees the space of only one, because
     /// the first attempt has exceeded a limit.
     ExpireFields { is_retry: bool },
     /// Revokes the ended leases of a name key, and grants the key to its next waiter (rule 46).

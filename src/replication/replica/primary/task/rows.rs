@@ -77,7 +77,7 @@ pub struct TaskRow {
     pub uncommitted: Option<Op>,
     /// The expiration for which the key has an index row.
     indexed: Expiration,
-    /// The same for the fields of a hash (rule 85).
+    /// The same for the fields of a hash (rule 86).
     indexed_fields: Expiration,
     /// The type, the header and the length of the value as it was read.
     loaded: Option<(ValueKind, Value, usize)>,
@@ -372,7 +372,7 @@ impl TaskRow {
         self.pages.as_deref_mut()
     }
 
-    /// The changes that keep the indexes in step with the key's expirations (rules 43, 45 and 85).
+    /// The changes that keep the indexes in step with the key's expirations (rules 43, 45 and 86).
     fn index_changes(&self) -> impl Iterator<Item = RowChange> {
         let old = [self.indexed, self.indexed_fields];
         let new = [self.expiration(), self.field_expiration()];

@@ -1,7 +1,7 @@
 //! A key expires at its deadline, by the TTL clock of the server that acts on it (rule 43).
 //!
 //! A primary deletes a key on its own only if the key is due, attached to a lease, in a cache
-//! (rule 71), in a deleted namespace (rule 84), or a hash whose fields are all due (rule 85). No
+//! (rule 71), in a deleted namespace (rule 84), or a hash whose fields are all due (rule 86). No
 //! server returns a key that was due when the request arrived. Every row with an expiration has its
 //! index row. `quiescent` checks that every key that is due is eventually deleted.
 

@@ -1,4 +1,4 @@
-//! A field of a hash expires at its deadline (rule 85).
+//! A field of a hash expires at its deadline (rule 86).
 //!
 //! A primary changes a collection on its own only to delete fields that are due. No batch reads a
 //! field that was due when it arrived. A hash whose fields have TTLs has a row in the TTL index

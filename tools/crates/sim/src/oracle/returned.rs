@@ -1,4 +1,4 @@
-//! The reads that must not see what has expired before they arrived (rules 43 and 85).
+//! The reads that must not see what has expired before they arrived (rules 43 and 86).
 
 use tandem_protocol::message::{Command, KeyFootprint, Outcome, Reply, StepResult};
 use tandem_protocol::types::{Key, Revision};

@@ -1,4 +1,4 @@
-//! Hashes that get a field with a short TTL and one with a long TTL in each round (rule 85).
+//! Hashes that get a field with a short TTL and one with a long TTL in each round (rule 86).
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
