@@ -26,8 +26,8 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{SettingsBaseline, SettingsRow};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::{
-    ClusterSettings, ElasticSettings, NamespaceError, SettingsDiff, SettingsError, SettingsFile,
-    VersionedSettings,
+    ClusterSettings, ElasticSettings, NamespaceChange, NamespaceError, SettingsDiff, SettingsError,
+    SettingsFile, VersionedSettings,
 };
 use tandem_protocol::types::{LinkId, Member, ServerId};
 
@@ -160,7 +160,9 @@ impl SettingsSync {
             SettingsRequest::Namespace(change) => {
                 let mut next = current.clone();
                 // The driver has checked the versions of the connected servers.
-                let unknown = self.unsubscribed(cx.ledger).next();
+                // TTLs of fields exist already, so an absent server must not delay their record.
+                let is_record = change == NamespaceChange::NoteFieldTtls;
+                let unknown = self.unsubscribed(cx.ledger).next().filter(|_| !is_record);
                 let applied = match unknown.filter(|_| current.namespaces.is_unused()) {
                     Some(member) => Err(NamespaceError::ServerUnreachable(member.server)),
                     None => next.namespaces.apply(change, cx.options.unix_ms(cx.now), |all| {

@@ -133,12 +133,20 @@ mod tests {
         current.live.insert(old, shop.clone());
         update(&mut seen, current, 10);
         let deleted = [(old, NamespaceDeletion { unix_ms: 20, successor: None })].into();
-        update(&mut seen, Namespaces { live: [(new, shop)].into(), deleted }, 90);
+        update(
+            &mut seen,
+            Namespaces { live: [(new, shop)].into(), deleted, ..Default::default() },
+            90,
+        );
 
         let mut resharded = seen[..1].to_vec();
         let rotated = Namespace { revision: 9, ..seen[1].namespace.clone() };
         let deleted = [(old, NamespaceDeletion { unix_ms: 20, successor: Some(new) })].into();
-        update(&mut resharded, Namespaces { live: [(new, rotated.clone())].into(), deleted }, 90);
+        update(
+            &mut resharded,
+            Namespaces { live: [(new, rotated.clone())].into(), deleted, ..Default::default() },
+            90,
+        );
         assert_eq!(resharded[0].namespace, rotated);
         let archive = tempfile::tempdir().expect("a directory");
         store(archive.path(), &seen).expect("it is writable");

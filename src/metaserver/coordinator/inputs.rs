@@ -272,6 +272,7 @@ impl MetaServer {
             ToMeta::Credentials(_)
             | ToMeta::QuotaUsage(_)
             | ToMeta::NamespaceSizes(_)
+            | ToMeta::FieldTtlsStored
             | ToMeta::Transactions(_)
             | ToMeta::Activity(_)
             | ToMeta::SizeLimits { .. } => false,

@@ -292,6 +292,8 @@ pub enum ToMeta {
     /// The size of each namespace in the key sets that this worker leads (rule 84). It replaces the
     /// earlier report. Requires `FEATURE_NAMESPACES`.
     NamespaceSizes(super::NamespaceReport),
+    /// This worker has committed TTLs of hash fields (rule 86). Requires `FEATURE_FIELD_TTLS`.
+    FieldTtlsStored,
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

@@ -67,7 +67,7 @@ impl From<VersionedSettings> for EncodedVersion {
         let format = match format {
             FormatVersion::V1 => EncodedFormat::V1,
             FormatVersion::V2 => EncodedFormat::V2,
-            FormatVersion::V3 if namespaces.is_unused() => EncodedFormat::V3,
+            FormatVersion::V3 if !namespaces.exclude_0_2_0() => EncodedFormat::V3,
             FormatVersion::V3 => EncodedFormat::V3WithNamespaces(namespaces),
         };
         EncodedVersion { cluster, version, settings, revocations, format }

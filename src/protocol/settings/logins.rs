@@ -101,7 +101,11 @@ impl ConnectionLogins {
         let live = BTreeMap::from_iter(own.map(|(prefix, it)| (*prefix, it.clone())));
         let hidden = (all.live.len() - live.len()) as u32;
         let deleted = if self.is_admin { all.deleted.clone() } else { BTreeMap::new() };
-        NamespaceAnswer::List { version, namespaces: Namespaces { live, deleted }, hidden }
+        NamespaceAnswer::List {
+            version,
+            namespaces: Namespaces { live, deleted, ..Namespaces::default() },
+            hidden,
+        }
     }
 
     /// # Errors

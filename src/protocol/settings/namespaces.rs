@@ -62,6 +62,8 @@ pub type ConfigParameters = BTreeMap<String, String>;
 pub struct Namespaces {
     pub live: BTreeMap<NamespacePrefix, Namespace>,
     pub deleted: BTreeMap<NamespacePrefix, NamespaceDeletion>,
+    /// A hash of some keyspace, which may be the shared one, has had a TTL on a field (rule 86).
+    pub had_field_ttls: bool,
 }
 
 /// An administrator's request. Each is idempotent.
@@ -96,6 +98,8 @@ pub enum NamespaceChange {
         prefix: NamespacePrefix,
         parameters: ConfigParameters,
     },
+    /// Sets `had_field_ttls`, on behalf of a server.
+    NoteFieldTtls,
 }
 
 /// Why a `NamespaceChange` is refused.
@@ -195,6 +199,12 @@ impl Namespaces {
         self.live.is_empty() && self.deleted.is_empty()
     }
 
+    /// Whether the cluster has had data that version 0.2.0 would damage.
+    #[must_use]
+    pub fn exclude_0_2_0(&self) -> bool {
+        !self.is_unused() || self.had_field_ttls
+    }
+
     #[must_use]
     pub fn named(&self, name: &str) -> Option<(NamespacePrefix, &Namespace)> {
         self.live.iter().find(|(_, it)| it.name == name).map(|(prefix, it)| (*prefix, it))
@@ -232,6 +242,10 @@ impl Namespaces {
     ) -> Result<(), NamespaceError> {
         let deletion = NamespaceDeletion { unix_ms, successor: None };
         let (prefix, namespace) = match change {
+            NamespaceChange::NoteFieldTtls => {
+                self.had_field_ttls = true;
+                return Ok(());
+            }
             NamespaceChange::Create { id, .. } if self.live.keys().any(|it| it.id() == id) => {
                 return Ok(());
             }
@@ -325,6 +339,7 @@ impl Namespaces {
     /// whether that changed anything.
     pub fn merge(&mut self, other: &Namespaces) -> bool {
         let before = self.clone();
+        self.had_field_ttls |= other.had_field_ttls;
         if planted(Mutant::DeletedNamespaceReturns) {
             self.deleted.retain(|prefix, _| !other.live.contains_key(prefix));
         }

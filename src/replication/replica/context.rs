@@ -141,6 +141,8 @@ pub struct WorkerCounters {
     pub written_plain_bytes: u64,
     pub recent_writes: RecentWrites,
     pub recent_uses: RecentUses,
+    /// The committed changes of hashes whose fields have TTLs (rule 86).
+    pub field_ttl_writes: u64,
     pub received_chunks: ReceivedChunks,
 }
 

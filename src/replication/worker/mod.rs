@@ -299,6 +299,11 @@ impl Worker {
         &self.counters.removed_keys
     }
 
+    #[must_use]
+    pub fn field_ttl_writes(&self) -> u64 {
+        self.counters.field_ttl_writes
+    }
+
     /// What this worker's replicas have repaired.
     #[must_use]
     pub fn integrity_counters(&self) -> IntegrityCounters {

@@ -16,10 +16,16 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Publishes changes every second, for the life of the worker. An idle worker has none.
 pub async fn watch(driver: WorkerDriver) {
+    let mut field_ttl_writes = 0;
     loop {
         driver.until(|machine| !machine.is_idle()).await;
         tokio::time::sleep(INTERVAL).await;
         driver.with(|machine, runtime| {
+            if std::mem::replace(&mut field_ttl_writes, machine.field_ttl_writes())
+                != field_ttl_writes
+            {
+                runtime.send_meta(&ToMeta::FieldTtlsStored, false);
+            }
             let (report, evicted) = measure(machine);
             if runtime.metrics.evicted_keys.swap(evicted, Relaxed) != evicted {
                 runtime.send_meta(&ToMeta::EvictedKeys(evicted), false);
@@ -34,7 +40,10 @@ pub async fn watch(driver: WorkerDriver) {
 
 /// Repeats the last report on a new link to the metaserver.
 pub fn report_again(driver: &WorkerDriver) {
-    driver.with(|_, runtime| {
+    driver.with(|machine, runtime| {
+        if machine.field_ttl_writes() > 0 {
+            runtime.send_meta(&ToMeta::FieldTtlsStored, false);
+        }
         let report = Box::new(runtime.metrics.transactions().clone());
         runtime.send_meta(&ToMeta::Transactions(report), false);
         let evicted = runtime.metrics.evicted_keys.load(Relaxed);

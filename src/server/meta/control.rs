@@ -20,11 +20,11 @@ use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_AUTOMATIC_FORMAT, FEATURE_NAMESPACES,
-    Hello, HelloAck, LinkPurpose, SizeLimits, ToMeta, ToServer,
+    Hello, HelloAck, LinkPurpose, SettingsRequest, SizeLimits, ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::settings::{NamespaceError, SettingsError};
+use tandem_protocol::settings::{NamespaceChange, NamespaceError, SettingsError};
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{ClusterId, LinkId, ServerId, WorkerId};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
@@ -311,6 +311,16 @@ fn on_request(driver: &MetaDriver, standbys: &StandbyTracker, pending: PendingCl
     driver.submit(MetaInput::Request { handle, request, admin });
 }
 
+/// Changes the settings, so that no process of version 0.2.0 starts or joins (rule 86).
+fn note_field_ttls(driver: &MetaDriver, standbys: &StandbyTracker) {
+    if !driver.with(|_, runtime| runtime.older_servers.had_field_ttls) {
+        let change = SettingsRequest::Namespace(NamespaceChange::NoteFieldTtls);
+        let (request, (reply, _)) =
+            (ClusterRequest::Settings(change), tokio::sync::oneshot::channel());
+        on_request(driver, standbys, PendingClusterRequest { request, admin: true, reply });
+    }
+}
+
 /// Accepts the servers' control connections.
 struct ServerAcceptor {
     driver: MetaDriver,
@@ -439,6 +449,7 @@ impl FrameHandler for ServerMessageReader {
             ToMeta::NamespaceSizes(sizes) => {
                 driver.with(|_, runtime| runtime.on_namespace_sizes(link, sizes))
             }
+            ToMeta::FieldTtlsStored => note_field_ttls(driver, &facts.standbys),
             ToMeta::SizeLimits { own, accepts } => self.on_sizes(own, accepts),
             // This report precedes the server's registration.
             ToMeta::Settings(Some(held))

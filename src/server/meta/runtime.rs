@@ -103,7 +103,8 @@ impl MetaRuntime {
         let directory = Arc::new(NamespaceDirectory::new(current));
         self.sidecars.on_settings(current, directory.clone());
         self.namespaces.on_settings(clock::now(), directory);
-        if !current.namespaces.is_unused() || current.settings.caches.have_policies() {
+        self.older_servers.had_field_ttls = current.namespaces.had_field_ttls;
+        if current.namespaces.exclude_0_2_0() || current.settings.caches.have_policies() {
             self.older_servers.require_namespaces();
         }
         self.older_servers.retain_servers(|server| current.settings.servers.contains_key(server));

@@ -171,8 +171,10 @@ fn consumers_drain_a_queue_on_a_full_server() {
     }
 
     // The bookkeeping of a worker without scripts passes, and its producer does not.
-    let heartbeat = ["MULTI", "HSET worker seen 1", "EXPIRE worker 60", "EXEC"];
-    assert_eq!(redis.pipeline(&heartbeat)[3], OwnedFrame::Array(vec![Integer(1); 2]));
+    let birth = ["MULTI", "HSET worker seen 1", "SADD workers worker", "EXPIRE worker 60", "EXEC"];
+    assert_eq!(redis.pipeline(&birth)[4], OwnedFrame::Array(vec![Integer(1); 3]));
+    let session = ["MULTI", "HSET session user 1", "EXPIRE session 60", "EXEC"];
+    assert_error(&redis.pipeline(&session)[3], "OOM");
     let replies = redis.pipeline(&["HSET worker state busy", "SET cleanup 1 NX EX 60"]);
     assert_eq!(replies, [Integer(1), ok()]);
     assert_eq!(redis.ask_line("SET lone 1 NX EX 60"), ok());

@@ -2,11 +2,13 @@
 //! Method: TTLs of a millisecond and of an hour, so that no reply depends on timing.
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
+use tandem::client::block_on;
 use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
 
 use super::{start_connected, start_with_spec, text, texts, until_reply};
-use crate::cluster::harness::sidecar::{Redis, ok};
-use crate::cluster::harness::{busiest, client, until_healthy};
+use crate::cluster::harness::sidecar::{Redis, TIMEOUT, ok};
+use crate::cluster::harness::{busiest, client, until_healthy, wait};
 
 fn integers(numbers: &[i64]) -> OwnedFrame {
     Array(numbers.iter().copied().map(Integer).collect())
@@ -64,4 +66,20 @@ fn ttls_of_fields_survive_copies_and_a_failover() {
     for key in ["user", "copied", "renamed", "restored"] {
         assert_eq!(lasts_an_hour(&mut redis, key), [true, false], "{key}");
     }
+}
+
+#[test]
+fn the_first_ttl_of_a_field_is_recorded_for_older_versions() {
+    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    let is_recorded = || {
+        let request = ClusterRequest::Settings(SettingsRequest::Show);
+        match block_on(cluster.connect_as_admin().request(request, TIMEOUT)) {
+            Ok(ClusterAnswer::Settings(report)) => report.current.namespaces.exclude_0_2_0(),
+            other => panic!("{other:?}"),
+        }
+    };
+    redis.ask_line("HSET user a 1");
+    assert!(!is_recorded());
+    redis.ask_line("HEXPIRE user 3600 FIELDS 1 a");
+    wait::until("the record", TIMEOUT, || is_recorded().then_some(()).ok_or("none".into()));
 }

@@ -2,7 +2,7 @@
 
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Outcome, Refusal, Reply, TransactionNonce};
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, Key};
 use tandem_session::session::NotDoneReason;
 
@@ -11,8 +11,11 @@ use crate::api::error::Error;
 use crate::api::handle::Session;
 use crate::engine::Result;
 
+const READINGS_MAX: u32 = 3;
+const ROUND_TRIP_MAX: Span = Span::from_millis(20);
+
 /// A reading of the cluster's TTL clock. It counts from when its request was sent, so that a slow
-/// reply cannot make a field expire early.
+/// reply cannot shorten a TTL.
 #[derive(Clone, Copy)]
 pub(super) struct TtlClockEstimate {
     reading: Expiry,
@@ -20,8 +23,19 @@ pub(super) struct TtlClockEstimate {
 }
 
 impl TtlClockEstimate {
-    /// Asks the primary of `key`.
+    /// Asks the primary of `key`. The estimate is ahead by up to the round trip, which could end an
+    /// absolute deadline early. So a reading that has waited, as for a failover, is repeated.
     pub async fn read(session: &Session, key: &Key) -> Result<TtlClockEstimate> {
+        for _ in 1..READINGS_MAX {
+            let estimate = TtlClockEstimate::read_once(session, key).await?;
+            if clock::now().since(estimate.sent_at) <= ROUND_TRIP_MAX {
+                return Ok(estimate);
+            }
+        }
+        TtlClockEstimate::read_once(session, key).await
+    }
+
+    async fn read_once(session: &Session, key: &Key) -> Result<TtlClockEstimate> {
         let set = session.engine().spread().await?.key_set(key);
         let command = Command::KeepAlive { set, nonce: TransactionNonce(0) };
         let (subject, sent_at) = (ErrorContext::of(&command), clock::now());

@@ -26,8 +26,8 @@ const RECORD_FIELDS_MAX: u32 = 128;
 pub enum ReserveUse {
     /// They remove elements from a collection.
     Consumer,
-    /// They are small, and take a lock or set a TTL.
-    Heartbeat,
+    /// They are small, and take a lock, or set a TTL and add to a set.
+    Registration,
     /// They are small, and change only hashes. Those must exist and be small too.
     RecordUpdate,
 }
@@ -38,15 +38,19 @@ impl ReserveUse {
             return Some(ReserveUse::Consumer);
         }
         let stored = steps.iter().filter(|step| step.stores() && !takes_lock(step));
-        let mut kinds = stored.map(|step| operation_of(step)?.kind());
-        let is_record =
-            |kind| matches!(kind, Some(ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet));
+        let kinds = Vec::from_iter(stored.map(|step| operation_of(step)?.kind()));
+        let are_all = |allowed: &[ValueKind]| {
+            kinds.iter().all(|kind| kind.is_some_and(|kind| allowed.contains(&kind)))
+        };
         if steps.iter().map(Step::data_bytes).sum::<usize>() > SMALL_WRITE_BYTES_MAX {
             None
-        } else if steps.iter().any(|step| takes_lock(step) || sets_ttl(step)) {
-            kinds.all(is_record).then_some(ReserveUse::Heartbeat)
+        } else if kinds.is_empty() {
+            Some(ReserveUse::Registration)
+        } else if are_all(&[ValueKind::Hash]) {
+            Some(ReserveUse::RecordUpdate)
         } else {
-            kinds.all(|kind| kind == Some(ValueKind::Hash)).then_some(ReserveUse::RecordUpdate)
+            let is_registry = are_all(&[ValueKind::Hash, ValueKind::Set, ValueKind::SortedSet]);
+            (is_registry && steps.iter().any(sets_ttl)).then_some(ReserveUse::Registration)
         }
     }
 }

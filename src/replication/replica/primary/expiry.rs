@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use tandem_protocol::collections::sorted_set::needs_sweep;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::row::{Expiration, Row, next_field_deadline};
 use tandem_protocol::system::{IndexEntry, SYSTEM_PREFIX, TTL_INDEX_PREFIX, is_index};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, ReplicationLogEntry, Value};
@@ -172,6 +172,8 @@ impl ExpiryProgress {
             if change.value.is_some_and(|header| needs_sweep(change.kind, header)) {
                 self.note_sweep(change.key);
             }
+            let deadline = change.value.and_then(|header| next_field_deadline(change.kind, header));
+            ctx.counters.field_ttl_writes += u64::from(deadline.is_some());
             if let Some(deadline) = change.expiration.deadline() {
                 self.note_deadline(deadline);
             } else if is_index(change.key) {

@@ -164,6 +164,7 @@ impl RebuildReportCollector {
             | ToMeta::Credentials(_)
             | ToMeta::QuotaUsage(_)
             | ToMeta::NamespaceSizes(_)
+            | ToMeta::FieldTtlsStored
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
             | ToMeta::Transactions(_)

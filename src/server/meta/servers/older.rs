@@ -15,6 +15,7 @@ pub struct OlderServerFilter {
     /// The servers that have missed the raise from format 1.
     at_format_1: BTreeSet<ServerId>,
     has_namespaces: bool,
+    pub had_field_ttls: bool,
     /// The features of each server's latest process. One that is down may return with them.
     features: BTreeMap<ServerId, u64>,
 }
@@ -59,7 +60,7 @@ impl OlderServerFilter {
         }
         if checked.is_ok() && self.has_namespaces && hello.features & FEATURE_NAMESPACES == 0 {
             if self.refused.insert(server) {
-                tracing::warn!(%server, "server refused: it lacks namespaces; upgrade it");
+                tracing::warn!(%server, "server refused: it cannot read the data; upgrade it");
             }
             return Err(HelloRefusal::OlderServer { format: FormatVersion::LATEST });
         }

@@ -30,7 +30,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         NamespaceDeletion { unix_ms: 9, successor: Some(prefix) },
     )]
     .into();
-    let namespaces = Namespaces { live: [(prefix, shop.clone())].into(), deleted };
+    let namespaces =
+        Namespaces { live: [(prefix, shop.clone())].into(), deleted, had_field_ttls: false };
     let settings = VersionedSettings {
         format: FormatVersion::V3,
         namespaces: namespaces.clone(),
@@ -104,6 +105,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_server.settings_with_namespaces",
             Message::ToServer(ToServer::Settings(settings.into())),
         ),
+        ("to_meta.field_ttls_stored", Message::ToMeta(ToMeta::FieldTtlsStored)),
+        ("namespace.note_field_ttls", change(NamespaceChange::NoteFieldTtls)),
         ("to_server.common_features", Message::ToServer(ToServer::CommonFeatures(1 << 56))),
         (
             "to_server.full_namespaces",
