@@ -93,6 +93,12 @@ class Migration(ExitStack):
         until(f"port {port}", 120, lambda: stores.ask(b"PING", port)[:5] in (b"+PONG", b"-NOAU"))
         return process
 
+    def rdb_version(self) -> str:
+        """The version of an export that has all data of the source, and that its program loads."""
+        if ask(SOURCE_PORT, "HTTL absent FIELDS 1 field")[0] == "-":
+            return "9" if self.is_redis_6 else "10"
+        return "80" if info(SOURCE_PORT, "valkey_version") else "12"
+
     def follow(self, *arguments: str) -> Process:
         return self.spawn("import", "--follow", *(arguments or [SOURCE_URL]))
 

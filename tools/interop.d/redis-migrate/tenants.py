@@ -52,7 +52,7 @@ def start(migration: Migration, stack: ExitStack, name: str, port: int, *options
 def expect_equal_digests(migration: Migration, tenant: Tenant) -> None:
     port = tenant.port + 1
     (target := migration.folder / str(port)).mkdir()
-    version = "9" if migration.is_redis_6 else "10"
+    version = migration.rdb_version()
     file = str(target / "dump.rdb")
     migration.tandem("export", "--rdb", file, "--rdb-version", version, "--namespace", tenant.name)
     migration.server(port)

@@ -120,9 +120,7 @@ def random_commands(migration: Migration) -> None:
     expect(info(SOURCE_PORT, "sync_full"), "1", "the number of snapshots")
 
     (target := migration.folder / str(SOURCE_PORT + 1)).mkdir()
-    has_field_ttls = ask(SOURCE_PORT, "HTTL absent FIELDS 1 field")[0] != "-"
-    newest = "80" if info(SOURCE_PORT, "valkey_version") else "12"
-    version = newest if has_field_ttls else "9" if migration.is_redis_6 else "10"
+    version = migration.rdb_version()
     keys = migration.json("export", "--rdb", str(target / "dump.rdb"), "--rdb-version", version)["keys"]
     migration.server(SOURCE_PORT + 1)
     until("the end of loading", 300, lambda: info(SOURCE_PORT + 1, "loading") == "0")
