@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use tandem_client::WatchPosition;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::types::{KeySet, Revision};
+use tandem_protocol::types::{Expiry, KeySet, Revision};
 
 use super::archive::directory;
 use super::archive::segment::ArchiveSegment;
@@ -29,6 +29,8 @@ pub struct RecoveryPoint {
     /// The highest loss epoch in the backup, or in any segment of the archive.
     pub loss_epoch_max: u32,
     pub leases: LiveLeases,
+    /// The TTL clock in this state, to which the deadlines of hash fields refer.
+    ttl_clock: Expiry,
     pub namespaces: Vec<SavedNamespace>,
     /// Applies to `source`. At first, it selects the shared keyspace.
     pub keyspaces: KeyspaceMap,
@@ -55,8 +57,9 @@ impl RecoveryPoint {
                 );
                 return Err(BackupError::local(message));
             }
-            let leases = SystemRows::load(directory, &manifest)?.resident.live_leases();
-            return Ok(RecoveryPoint::of(directory.to_owned(), manifest, leases));
+            let SystemRows { resident, ttl_clock } = SystemRows::load(directory, &manifest)?;
+            let leases = resident.live_leases();
+            return Ok(RecoveryPoint::of(directory.to_owned(), manifest, leases, ttl_clock));
         };
         let survey = match at {
             Some(at) => containing(&segments, at)?,
@@ -87,10 +90,11 @@ impl RecoveryPoint {
             replay.select_ordered_cut(manifest.cut(), checkpoint.offsets.end, warn)?;
         }
         let system = SystemRows::load(&backup, &manifest)?;
+        let ttl_clock = Expiry(system.ttl_clock.0.saturating_add(replay.base_age_ms()));
         let leases = replay
             .read_log(&manifest, system, checkpoint.offsets.end)
             .map_err(BackupError::damaged)?;
-        let mut point = RecoveryPoint::of(backup, manifest, leases);
+        let mut point = RecoveryPoint::of(backup, manifest, leases, ttl_clock);
         (point.replay, point._pin) = (Some(replay), pin);
         let archive = survey.segment.path.parent().unwrap_or(directory);
         point.namespaces = super::archive::namespaces::at(archive, &point.namespaces, at)?;
@@ -105,7 +109,12 @@ impl RecoveryPoint {
         Ok(point)
     }
 
-    fn of(directory: PathBuf, manifest: BackupManifest, leases: LiveLeases) -> RecoveryPoint {
+    fn of(
+        directory: PathBuf,
+        manifest: BackupManifest,
+        leases: LiveLeases,
+        ttl_clock: Expiry,
+    ) -> RecoveryPoint {
         let newest = manifest.sets.iter().map(ManifestKeySet::revision).collect();
         let loss_epoch_max = manifest.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
         RecoveryPoint {
@@ -116,9 +125,15 @@ impl RecoveryPoint {
             newest,
             loss_epoch_max,
             leases,
+            ttl_clock,
             replay: None,
             _pin: None,
         }
+    }
+
+    /// The time since this state. The fields of hashes expire that much later in a restore.
+    pub fn age_ms(&self) -> u64 {
+        crate::now_ms().saturating_sub(self.ttl_clock.0)
     }
 
     /// The point in time as RFC 3339; none for a backup.

@@ -102,6 +102,26 @@ impl CollectionView<'_> {
         next_field_deadline(self.kind, &self.header).map(|deadline| deadline.0)
     }
 
+    /// A copy whose fields expire `delay_ms` later, if this is a hash whose fields have TTLs. Saved
+    /// fields thus keep their remaining TTLs, as keys do.
+    pub fn with_delayed_fields(
+        &self,
+        delay_ms: u64,
+    ) -> Result<Option<LocalCollection>, LocalCollectionError> {
+        if delay_ms == 0 || self.earliest_field_deadline().is_none() {
+            return Ok(None);
+        }
+        let (mut copy, mut cursor) = (LocalCollection::new(usize::MAX), Some(RawCursor::default()));
+        while let Some(from) = cursor {
+            let (chunk, next) = self.chunk(from)?;
+            let chunk =
+                chunk.delay_field_deadlines(delay_ms).ok_or(LocalCollectionError::Invalid)?;
+            copy.execute(&Operation::Raw(RawOperation::Append(chunk)))?;
+            cursor = next;
+        }
+        Ok(Some(copy))
+    }
+
     /// Whether the collection needs several writes.
     pub fn is_large(&self) -> bool {
         // An entry counts for at least 2 bytes, and a chunk has room for 8,192 entries.
@@ -119,7 +139,8 @@ impl CollectionView<'_> {
         }
     }
 
-    /// The boundaries of chunks depend only on the entries, not on their pages.
+    /// Ignores the TTLs of fields. The boundaries of chunks depend only on the entries, not on their
+    /// pages.
     pub fn compare(
         &self,
         original: &CollectionView<'_>,
@@ -127,7 +148,8 @@ impl CollectionView<'_> {
         let mut from = RawCursor::default();
         loop {
             let ((own, own_next), (other, other_next)) = (self.chunk(from)?, original.chunk(from)?);
-            from = match (own == other, own_next, other_next) {
+            let is_equal = own.without_field_deadlines() == other.without_field_deadlines();
+            from = match (is_equal, own_next, other_next) {
                 (true, None, None) => return Ok(CollectionMatch::Equal),
                 (true, None, Some(_)) => return Ok(CollectionMatch::Incomplete),
                 (true, Some(next), _) if own_next == other_next => next,
@@ -147,10 +169,14 @@ impl CollectionView<'_> {
         let mut cursor = Some(RawCursor::default());
         while let Some(from) = cursor {
             let (chunk, next) = self.chunk(from)?;
-            for (tree, entry) in &chunk.entries {
-                [&[*tree][..], &entry.key, &entry.value].into_iter().for_each(&mut hash);
+            for (_, entry) in &chunk.entries {
                 digest.bytes += entry.bytes();
                 digest.longest = digest.longest.max(entry.key.len()).max(entry.value.len());
+            }
+            // A restore changes the deadlines.
+            let chunk = chunk.without_field_deadlines();
+            for (tree, entry) in &chunk.entries {
+                [&[*tree][..], &entry.key, &entry.value].into_iter().for_each(&mut hash);
             }
             cursor = next;
             if cursor.is_none() {

@@ -55,6 +55,7 @@ pub use options::SidecarOptions;
 #[cfg(feature = "hooks")]
 pub use random::seed_thread;
 pub use server::listener::{ListenAddress, ListeningSocket};
+pub use server::tcp::{ClientTcpStream, TcpOptions};
 pub use state::RespServer;
 pub use state::clients::ClientSocketAddresses;
 pub use state::namespaces::NamespaceConnector;

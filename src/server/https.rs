@@ -14,7 +14,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 use tandem_net::crypto_provider;
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use ureq::Agent;
@@ -193,7 +193,10 @@ impl ReloadingTlsAcceptor {
     ///
     /// # Errors
     /// The client does not speak TLS, or does not trust the certificate.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn accept<S>(&self, stream: S) -> io::Result<TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
         let result = self.acceptor().accept(stream).await;
         result.map_err(|it| if is_old_version(&it) { io::Error::other(OLD_VERSION) } else { it })
     }

@@ -4,11 +4,9 @@
 //! changed in between is read again, so that a value is never printed with the TTL of another.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use serde_json::{Map, Value as JsonValue};
 use tandem_client::{Error, ErrorKind, ScannedKey, Session, block_on};
-use tandem_os::clock;
 use tandem_protocol::keyspace::unqualify;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::row::ValueKind;
@@ -18,7 +16,7 @@ use super::{CollectionFilter, ExportError, write_collection};
 use crate::namespaces::quoted_key;
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
-use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_reserved};
+use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_busy};
 use crate::{BackupContext, BackupError, BackupErrorKind, KeyFailure, Omission, require_complete};
 
 pub struct ExportPrinter<'a, W> {
@@ -183,14 +181,12 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
     }
 
     fn download(&self, key: &Key) -> Result<Downloaded, BackupError> {
-        let mut downloaded = block_on(download(&self.session, key))?;
-        let started = clock::now();
-        while matches!(downloaded, Downloaded::Changed)
-            && Duration::from(clock::now().since(started)) < self.context.timeout
-        {
-            downloaded = block_on(download_reserved(&self.session, key))?;
+        match block_on(download(&self.session, key))? {
+            Downloaded::Changed => {
+                block_on(download_busy(&self.session, key, self.context.timeout))
+            }
+            downloaded => Ok(downloaded),
         }
-        Ok(downloaded)
     }
 
     /// A key that is attached to a lease gets the remaining TTL of the lease.

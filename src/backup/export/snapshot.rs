@@ -53,6 +53,8 @@ pub struct Snapshot {
     point: RecoveryPoint,
     /// The Unix time from which the saved TTLs count.
     ttl_origin_ms: u64,
+    /// How much later than their saved deadlines the fields of hashes expire.
+    field_delay_ms: u64,
     frontend: &'static dyn Frontend,
     signals: SignalCheck,
     _temporary_backup: Option<TempDir>,
@@ -101,7 +103,12 @@ impl Snapshot {
         let mut point = RecoveryPoint::open(directory.path(), RestoreTime::default(), &mut drop)?;
         point.keyspaces = KeyspaceMap::only(context.keyspace, Keyspace::Shared);
         let snapshot = Snapshot::new(point, frontend, signals);
-        Ok(Snapshot { ttl_origin_ms, _temporary_backup: Some(directory), ..snapshot })
+        Ok(Snapshot {
+            ttl_origin_ms,
+            field_delay_ms: 0,
+            _temporary_backup: Some(directory),
+            ..snapshot
+        })
     }
 
     /// As in a restore, each key gets the TTL that it had left.
@@ -124,6 +131,7 @@ impl Snapshot {
         Snapshot {
             functions,
             has_field_ttls: false.into(),
+            field_delay_ms: point.age_ms(),
             point,
             ttl_origin_ms,
             frontend,
@@ -260,7 +268,10 @@ impl Snapshot {
                 }
             };
             let deadline_ms = deadline_ms.map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
-            let view = CollectionView { kind, header: value, pages };
+            let saved = CollectionView { kind, header: value, pages };
+            let delayed = saved.with_delayed_fields(self.field_delay_ms);
+            let delayed = delayed.map_err(|error| error.of_key(&key))?;
+            let view = delayed.as_ref().and_then(|copy| copy.view()).unwrap_or(saved);
             let content;
             let value = match kind {
                 ValueKind::String => RdbValue::String(&view.header),

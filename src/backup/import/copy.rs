@@ -15,7 +15,7 @@ use tandem_protocol::types::Key;
 
 use super::item::{ImportCollection, ImportRecord};
 use super::loader::{ImportCounts, ImportWriter, TtlStart};
-use crate::transfer::download::{Downloaded, download};
+use crate::transfer::download::{Downloaded, download, download_busy};
 use crate::{BackupContext, BackupError, KeyFailure, Stage};
 
 /// The keys that are read concurrently, and the writes in flight.
@@ -69,10 +69,10 @@ pub fn copy(context: &BackupContext, source: CopySource) -> ImportCounts {
         while let Some(found) = block_on(scan.next_key())? {
             keys.extend(source.target_key(context.keyspace, &found.key).map(|to| (found.key, to)));
             if keys.len() == READS_MAX {
-                copy_keys(&session, &mut writer, std::mem::take(&mut keys))?;
+                copy_keys(&session, &mut writer, std::mem::take(&mut keys), context.timeout)?;
             }
         }
-        copy_keys(&session, &mut writer, keys)
+        copy_keys(&session, &mut writer, keys, context.timeout)
     };
     let stopped = copy_all().err();
     ImportCounts { stopped, ..writer.finish() }
@@ -82,10 +82,16 @@ fn copy_keys(
     session: &Session,
     writer: &mut ImportWriter,
     keys: Vec<(Key, Key)>,
+    timeout: Duration,
 ) -> Result<(), BackupError> {
     let read = async |from| download(session, from).await.map(|found| (found, clock::now()));
     let found = block_on(try_join_all(keys.iter().map(|(from, _)| read(from))))?;
-    for ((from, key), (downloaded, read_at)) in keys.into_iter().zip(found) {
+    for ((from, key), (mut downloaded, mut read_at)) in keys.into_iter().zip(found) {
+        // Even without writers, a hash changes when its fields expire.
+        if matches!(downloaded, Downloaded::Changed) {
+            read_at = clock::now();
+            downloaded = block_on(download_busy(session, &from, timeout))?;
+        }
         let version = match &downloaded {
             Downloaded::String(_, version) | Downloaded::Collection(_, version) => *version,
             Downloaded::Absent => continue,

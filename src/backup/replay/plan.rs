@@ -141,7 +141,7 @@ impl ReplayPlan {
     }
 
     /// The time from the end of the base backup to the restored time.
-    pub(super) fn base_age_ms(&self) -> u64 {
+    pub(crate) fn base_age_ms(&self) -> u64 {
         self.at().saturating_sub(self.window.from)
     }
 

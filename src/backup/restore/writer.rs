@@ -53,6 +53,8 @@ const COLLECTION_GRACE: Span = Span::from_millis(20_000);
 pub(super) struct SharedRestoreState {
     pub(super) policy: ConflictPolicy,
     pub(super) rate_limit: RateLimit,
+    /// The age of the recovery point when the restore started.
+    pub(super) field_delay_ms: u64,
     pub(super) frontend: &'static dyn Frontend,
     pub(super) signals: SignalCheck,
     /// The first failure.
@@ -272,7 +274,10 @@ impl<'a> RestoreWriter<'a> {
         let own_key = key.clone();
         let outcome = Box::pin(async move {
             let key = &own_key;
-            let collection = &CollectionView { kind, header, pages: &pages };
+            let saved = CollectionView { kind, header, pages: &pages };
+            let delayed = saved.with_delayed_fields(shared.field_delay_ms);
+            let delayed = delayed.map_err(|error| error.of_key(key))?;
+            let collection = &delayed.as_ref().and_then(|copy| copy.view()).unwrap_or(saved);
             CollectionRestore { session, shared, key, collection, ttl_ms }.run().await
         });
         self.bytes += bytes;

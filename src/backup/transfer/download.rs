@@ -4,9 +4,11 @@
 //! all find the same revision. A reservation (rule 62) keeps the writers of a busy key waiting.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use tandem_client::engine::BatchOutcome;
 use tandem_client::{Error, ErrorKind, Session};
+use tandem_os::clock;
 use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{CollectionSummary, Operation, OperationReply, Subtree};
 use tandem_protocol::message::{
@@ -59,8 +61,23 @@ pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, Backup
     }
 }
 
+/// Reads a key that has changed during a `download`, until it succeeds or `timeout` has passed.
+pub async fn download_busy(
+    session: &Session,
+    key: &Key,
+    timeout: Duration,
+) -> Result<Downloaded, BackupError> {
+    let started = clock::now();
+    loop {
+        let downloaded = download_reserved(session, key).await?;
+        if !matches!(downloaded, Downloaded::Changed) || clock::now() >= started + timeout.into() {
+            return Ok(downloaded);
+        }
+    }
+}
+
 /// Reads a key while its writers wait. They wait for at most 3 s, so it can still change.
-pub async fn download_reserved(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
+async fn download_reserved(session: &Session, key: &Key) -> Result<Downloaded, BackupError> {
     // The key is also reserved if the reply is that the key is not a string.
     if let Err(error) = session.engine().execute(Command::GetForUpdate { key: key.clone() }).await
         && error.kind() != ErrorKind::WrongType

@@ -17,6 +17,7 @@ use tandem_protocol::collections::stream::StreamId;
 use super::element::Element;
 use super::list::{ListingError, list_elements};
 use super::local::CollectionView;
+use crate::now_ms;
 use crate::text::hex;
 
 /// A line ends before its elements exceed this size. A single element may be larger.
@@ -70,7 +71,8 @@ fn encode(element: &Element) -> Value {
         Element::Item(item) => encode_bytes(item),
         Element::Field(field, value) => pair(field, value),
         Element::ExpiringField(field, value, deadline_ms) => {
-            json!([encode_bytes(field), encode_bytes(value), deadline_ms])
+            let ttl_ms = deadline_ms.saturating_sub(now_ms()).max(1);
+            json!([encode_bytes(field), encode_bytes(value), ttl_ms])
         }
         // JSON has no infinite numbers, and many parsers round the others.
         Element::Scored(member, score) => json!([encode_bytes(member), format!("{score:?}")]),
@@ -109,11 +111,11 @@ pub fn decode(kind: ValueKind, value: &Value) -> Option<Element> {
     Some(match kind {
         ValueKind::String | ValueKind::PagedString | ValueKind::MessagePart => return None,
         ValueKind::List | ValueKind::Set => Element::Item(decode_bytes(value)?),
-        ValueKind::Hash if let [field, value, deadline_ms] = &value.as_array()?[..] => {
+        ValueKind::Hash if let [field, value, ttl_ms] = &value.as_array()?[..] => {
             Element::ExpiringField(
                 decode_bytes(field)?,
                 decode_bytes(value)?,
-                deadline_ms.as_u64()?,
+                now_ms().saturating_add(ttl_ms.as_u64()?).min(i64::MAX.unsigned_abs()),
             )
         }
         ValueKind::Hash => decode_pair(value).map(|(field, value)| Element::Field(field, value))?,

@@ -86,6 +86,41 @@ impl RawChunk {
             Some((hashed::element(&entry.key).ok()?, decode_deadline(&entry.value).ok()?))
         })
     }
+
+    /// Moves all deadlines of a hash by the same time, which keeps their order and the stale fields.
+    /// Returns `None` if an entry is corrupt.
+    #[must_use]
+    pub fn delay_field_deadlines(mut self, delay_ms: u64) -> Option<RawChunk> {
+        // Deadlines are signed in Redis, so the sum fits. 0 means that no field is stale.
+        let delay = |time: u64| if time == 0 { 0 } else { time.saturating_add(delay_ms) };
+        for (tree, entry) in self.entries.iter_mut().filter(|_| self.kind == ValueKind::Hash) {
+            match usize::from(*tree) {
+                DEADLINE_TREE => {
+                    let deadline = delay(decode_deadline(&entry.value).ok()?);
+                    entry.value = Bytes::copy_from_slice(&deadline.to_be_bytes());
+                }
+                ORDER_TREE => {
+                    let deadline = delay(decode_deadline(&entry.key).ok()?);
+                    entry.key = order_key(deadline, &field_key(entry).ok()?);
+                }
+                STATE_TREE => {
+                    let mut state: DeadlineState = postcard::from_bytes(&entry.value).ok()?;
+                    state.next_deadline = state.next_deadline.map(delay);
+                    state.expired_through = delay(state.expired_through);
+                    entry.value = encode(&state);
+                }
+                _ => {}
+            }
+        }
+        Some(self)
+    }
+
+    /// The chunk without the TTLs of fields.
+    #[must_use]
+    pub fn without_field_deadlines(mut self) -> RawChunk {
+        self.entries.retain(|(tree, _)| self.kind != ValueKind::Hash || !is_deadline_tree(*tree));
+        self
+    }
 }
 
 /// Whether an entry of this tree of a hash belongs to a TTL.

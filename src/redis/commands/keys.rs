@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Only};
+use tandem_protocol::collections::Operation;
+use tandem_protocol::collections::hash::HashOperation;
 use tandem_protocol::row::ValueKind;
 
 use super::databases::{DatabaseProcedure, database};
@@ -14,6 +16,13 @@ use super::{
 use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
+
+/// A cache does not count `KeyOp::Stat` as a use (rule 71). This read tells as well whether a key of
+/// any type exists, and transfers no value.
+pub(super) fn touch(args: &[Bytes]) -> ParseResult {
+    let read = KeyOp::Collection(Operation::Hash(HashOperation::Len).encode());
+    multi_key(args, read, ReplyFormat::Exists, ReplyAggregation::Sum)
+}
 
 pub(super) fn delete(args: &[Bytes]) -> ParseResult {
     if args.len() == 2 {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tandem_protocol::collections::OperationReply;
+use tandem_protocol::collections::hash::HashReply;
 use tandem_protocol::collections::raw::RawReply;
 use tandem_protocol::database::Database;
 
@@ -132,6 +133,10 @@ impl ReplyFormat {
                 RespReply::value(value)
             }
             (ReplyFormat::ValueOrNull, KeyOutcome::WrongKind(_)) => RespReply::Null,
+            (ReplyFormat::Exists, KeyOutcome::WrongKind(_)) => RespReply::Integer(1),
+            (ReplyFormat::Exists, KeyOutcome::Collection(reply)) => {
+                RespReply::Integer((reply != OperationReply::Hash(HashReply::Count(0))).into())
+            }
             (_, KeyOutcome::WrongKind(_)) => wrong_type(),
             (ReplyFormat::Collection(format), KeyOutcome::Collection(reply)) => format.reply(reply),
             (ReplyFormat::Length, KeyOutcome::Stat(Some((kind, _)), _)) if kind.is_collection() => {

@@ -15,7 +15,7 @@ use super::diagnostics::{cluster, latency, module, ping, read_mode, role, time};
 use super::expiry::{expire, expiretime, getex, set, setex};
 use super::flags::CommandFlags;
 use super::key_details::memory;
-use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
+use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan, touch};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
@@ -217,9 +217,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("strlen", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Length)),
     read("substr", 4, ONE, getrange),
     read("time", 1, NO_KEYS, time).with(ReadsClock),
-    read("touch", -2, ALL, |args| {
-        multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
-    }),
+    read("touch", -2, ALL, touch),
     read("ttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: true })),
     read("type", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Type)),
     write("unlink", -2, ALL, delete).with(RemovesElements),

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tandem_client::Session;
@@ -133,6 +134,7 @@ impl RespConnection {
             server.stats.borrow_mut().counters.connections += 1;
         }
         record.stats.replace(server.stats.clone());
+        record.tcp.set_keepalive(server.user.keepalive_seconds.load(Relaxed));
         self.socket.move_to(&server);
         self.server = server;
     }

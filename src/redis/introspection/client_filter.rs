@@ -151,7 +151,8 @@ mod tests {
         let registry = ClientRegistry::default();
         let peers = [(1, "10.0.0.1:1"), (2, "10.0.0.1:2"), (3, "[::1]:3")];
         let [_, worker, subscriber] = peers.map(|(id, peer)| {
-            registry.register(id, ClientSocketAddresses { peer: peer.into(), ..Default::default() })
+            let addresses = ClientSocketAddresses { peer: peer.into(), ..Default::default() };
+            registry.register(id, addresses, Default::default())
         });
         worker.labels.borrow_mut().name = "worker".into();
         subscriber.activity.set(ClientActivity { database: 1, patterns: 1, ..Default::default() });

@@ -75,8 +75,7 @@ fn parameters(server: &RespServer) -> ConfigParameters {
     }
     add("maxclients", &server.cluster.options.clients_max);
     add("proto-max-bulk-len", &server.cluster.value_bytes_max());
-    let keepalive = server.shared.keepalive_seconds.load(Relaxed).to_string();
-    add(KEEPALIVE, assigned.values.get(KEEPALIVE).unwrap_or(&keepalive));
+    add(KEEPALIVE, &server.user.keepalive_seconds.load(Relaxed));
     add(IDLE_TIMEOUT, &server.user.idle_timeout_seconds.load(Relaxed));
     add(NOTIFICATIONS, &*server.user.pubsub.notification_classes.lock());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold.load(Relaxed));

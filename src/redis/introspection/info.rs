@@ -184,6 +184,9 @@ fn server(info: &mut InfoWriter) {
     info.field("server_time_usec", clock::wall_clock().unix_timestamp_nanos() / 1_000);
     info.field("uptime_in_seconds", uptime);
     info.field("uptime_in_days", uptime / 86_400);
+    // Monitors read these. The sidecar has no periodic task that they would describe.
+    info.field("hz", 10);
+    info.field("configured_hz", 10);
     info.field("config_file", "");
     info.field("io_threads_active", u8::from(info.server.cluster.options.threads.get() > 1));
 }

@@ -4,16 +4,16 @@
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use rustix::net::sockopt;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_local;
 
 use super::listener::ListeningSocket;
+use super::tcp::{ClientTcpStream, TcpOptions};
 use crate::connection::RespConnection;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::RespServer;
@@ -25,9 +25,6 @@ use crate::state::tracked_stream::TrackedStream;
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A connection fails after this many unanswered keepalive probes, as in Redis.
-const KEEPALIVE_PROBES: u32 = 3;
 
 /// A connection that is not registered with the runtime of any thread.
 enum AcceptedStream {
@@ -42,7 +39,7 @@ impl SharedSidecar {
             self.port.store(socket.local_addr().map_or(0, |it| it.port()), Relaxed);
         }
         for thread in (0..self.threads.count()).cycle() {
-            match accept_one(&socket, &self.keepalive_seconds).await {
+            match accept_one(&socket).await {
                 Ok((stream, addresses)) => {
                     let adopt = |server: &Rc<RespServer>| {
                         if let Err(error) = server.adopt(stream, addresses) {
@@ -62,18 +59,12 @@ impl SharedSidecar {
 
 async fn accept_one(
     socket: &ListeningSocket,
-    keepalive_seconds: &AtomicU32,
 ) -> io::Result<(AcceptedStream, ClientSocketAddresses)> {
     match socket {
         ListeningSocket::Tcp(socket) => {
             let (stream, peer) = socket.accept().await?;
             // Replies are already coalesced, so Nagle's algorithm would only add latency.
             let _ = stream.set_nodelay(true);
-            if let seconds @ 1.. = keepalive_seconds.load(Relaxed)
-                && let Err(error) = enable_keepalive(&stream, seconds)
-            {
-                tracing::warn!(%peer, "cannot enable TCP keepalive for a Redis client: {error}");
-            }
             let addresses = ClientSocketAddresses {
                 peer: peer.to_string(),
                 local: stream.local_addr().map(|it| it.to_string()).unwrap_or_default(),
@@ -92,15 +83,6 @@ async fn accept_one(
     }
 }
 
-/// Makes the connection to a dead host fail after twice `idle_seconds` of silence.
-pub(super) fn enable_keepalive(stream: &TcpStream, idle_seconds: u32) -> io::Result<()> {
-    let seconds = |count: u32| Duration::from_secs(count.into());
-    sockopt::set_tcp_keepidle(stream, seconds(idle_seconds))?;
-    sockopt::set_tcp_keepintvl(stream, seconds(idle_seconds.div_ceil(KEEPALIVE_PROBES)))?;
-    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    Ok(sockopt::set_socket_keepalive(stream, true)?)
-}
-
 impl RespServer {
     /// Starts to serve a connection on this thread.
     fn adopt(
@@ -108,22 +90,24 @@ impl RespServer {
         stream: AcceptedStream,
         addresses: ClientSocketAddresses,
     ) -> io::Result<()> {
-        let halves: ClientStreamHalves = match (stream, &self.shared.tls) {
-            (AcceptedStream::Tcp(stream), Some(tls)) => {
-                let stream = TcpStream::from_std(stream)?;
-                spawn_local(self.clone().serve_tls(stream, addresses, tls.clone()));
-                return Ok(());
+        match stream {
+            AcceptedStream::Tcp(stream) => {
+                let stream = ClientTcpStream::new(TcpStream::from_std(stream)?);
+                let tcp = stream.options();
+                tcp.set_keepalive(self.user.keepalive_seconds.load(Relaxed));
+                match &self.shared.tls {
+                    Some(tls) => {
+                        spawn_local(self.clone().serve_tls(stream, addresses, tls.clone()))
+                    }
+                    None => spawn_local(self.clone().serve(stream.into_halves(), addresses, tcp)),
+                }
             }
-            (AcceptedStream::Tcp(stream), None) => {
-                let (reader, writer) = TcpStream::from_std(stream)?.into_split();
-                (Box::new(reader), Box::new(writer))
-            }
-            (AcceptedStream::Unix(stream), _) => {
+            AcceptedStream::Unix(stream) => {
                 let (reader, writer) = UnixStream::from_std(stream)?.into_split();
-                (Box::new(reader), Box::new(writer))
+                let halves: ClientStreamHalves = (Box::new(reader), Box::new(writer));
+                spawn_local(self.clone().serve(halves, addresses, TcpOptions::default()))
             }
         };
-        spawn_local(self.clone().serve(halves, addresses));
         Ok(())
     }
 
@@ -131,7 +115,7 @@ impl RespServer {
     /// told the reason.
     async fn serve_tls(
         self: Rc<RespServer>,
-        stream: TcpStream,
+        stream: ClientTcpStream,
         addresses: ClientSocketAddresses,
         handshake: RespTlsHandshake,
     ) {
@@ -139,10 +123,11 @@ impl RespServer {
             self.stats.borrow_mut().counters.rejected_connections += 1;
             return;
         };
+        let tcp = stream.options();
         let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(stream)).await;
         drop(permit);
         match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            Ok(halves) => self.serve(halves, addresses).await,
+            Ok(halves) => self.serve(halves, addresses, tcp).await,
             Err(error) => {
                 self.stats.borrow_mut().counters.failed_handshakes += 1;
                 tracing::debug!(
@@ -158,6 +143,7 @@ impl RespServer {
         self: Rc<RespServer>,
         halves: ClientStreamHalves,
         addresses: ClientSocketAddresses,
+        tcp: TcpOptions,
     ) {
         let (reader, mut writer) = halves;
         let Ok(permit) = self.shared.connection_permits.clone().try_acquire_owned() else {
@@ -171,7 +157,7 @@ impl RespServer {
         self.stats.borrow_mut().counters.connections += 1;
         self.drain.clients.update(|it| it + 1);
         let id = self.shared.last_client_id.fetch_add(1, Relaxed) + 1;
-        let record = self.registry.register(id, addresses);
+        let record = self.registry.register(id, addresses, tcp);
         let reader = TrackedStream { stream: reader, client: record.clone() };
         let writer = TrackedStream { stream: writer, client: record.clone() };
         record.stats.replace(self.stats.clone());
@@ -183,30 +169,5 @@ impl RespServer {
         connection.close();
         self.drain.clients.update(|it| it - 1);
         self.drain.connection_closed.notify_one();
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: the kernel probes an idle client, unless `tcp-keepalive` is 0.
-    //! Method: the options of a socket that was accepted on the loopback interface.
-
-    use super::*;
-    use crate::server::listener::ListenAddress;
-    use crate::state::shared::DEFAULT_KEEPALIVE_SECONDS;
-
-    #[tokio::test]
-    async fn accepted_sockets_have_keepalive() -> io::Result<()> {
-        let socket = ListeningSocket::open(&ListenAddress::Tcp("127.0.0.1:0".into())).await?;
-        let ListeningSocket::Tcp(listener) = &socket else { panic!("it is a TCP socket") };
-        for (seconds, expected) in [(DEFAULT_KEEPALIVE_SECONDS, Some(30)), (0, None)] {
-            let _client = TcpStream::connect(listener.local_addr()?).await?;
-            let (stream, _) = accept_one(&socket, &AtomicU32::new(seconds)).await?;
-            let AcceptedStream::Tcp(stream) = stream else { panic!("it is a TCP socket") };
-            let probing = sockopt::tcp_keepintvl(&stream)? * sockopt::tcp_keepcnt(&stream)?;
-            let detection = (sockopt::tcp_keepidle(&stream)? + probing).as_secs();
-            assert_eq!(sockopt::socket_keepalive(&stream)?.then_some(detection), expected);
-        }
-        Ok(())
     }
 }

@@ -4,3 +4,4 @@ mod accept;
 pub mod listener;
 mod sentinel;
 mod socket_file;
+pub mod tcp;

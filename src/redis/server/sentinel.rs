@@ -20,12 +20,14 @@ use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::accept::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT, enable_keepalive};
+use super::accept::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT};
+use super::tcp::{ClientTcpStream, set_keepalive};
 use crate::introspection::sentinel::{SentinelFacts, SentinelOptions, SentinelSession};
 use crate::resp::parser::{ProtocolError, RequestLimits, RequestParser, RespRequest};
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
-use crate::state::shared::{ClientStreamHalves, DEFAULT_KEEPALIVE_SECONDS, SharedSidecar};
+use crate::state::parameters::DEFAULT_KEEPALIVE_SECONDS;
+use crate::state::shared::{ClientStreamHalves, SharedSidecar};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -95,14 +97,14 @@ impl SentinelPort {
     /// Libraries differ in whether their TLS options apply to Sentinel, so both forms are accepted.
     async fn open(&self, stream: TcpStream) -> io::Result<ClientStreamHalves> {
         stream.set_nodelay(true)?;
-        enable_keepalive(&stream, DEFAULT_KEEPALIVE_SECONDS)?;
+        set_keepalive(&stream, DEFAULT_KEEPALIVE_SECONDS)?;
         let mut first = [0];
         stream.peek(&mut first).await?;
+        let stream = ClientTcpStream::new(stream);
         if let (Some(handshake), [TLS_RECORD]) = (&self.sidecar.tls, first) {
             return timeout(HANDSHAKE_TIMEOUT, handshake(stream)).await?;
         }
-        let (reader, writer) = stream.into_split();
-        Ok((Box::new(reader), Box::new(writer)))
+        Ok(stream.into_halves())
     }
 
     async fn serve(&self, stream: TcpStream) -> io::Result<()> {

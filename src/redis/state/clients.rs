@@ -13,6 +13,7 @@ use tandem_protocol::time::Time;
 use super::stats::SidecarStats;
 use crate::pubsub::PushQueue;
 use crate::resp::reply::RespVersion;
+use crate::server::tcp::TcpOptions;
 
 /// The two ends of a connection, as `HOST:PORT` or `PATH:0`, and its file descriptor.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +62,7 @@ impl ClientActivity {
 pub struct ClientRecord {
     pub id: u64,
     pub addresses: ClientSocketAddresses,
+    pub tcp: TcpOptions,
     pub connected_at: Time,
     pub labels: RefCell<ClientLabels>,
     pub activity: Cell<ClientActivity>,
@@ -150,11 +152,17 @@ pub struct ClientRegistry {
 }
 
 impl ClientRegistry {
-    pub fn register(&self, id: u64, addresses: ClientSocketAddresses) -> Rc<ClientRecord> {
+    pub fn register(
+        &self,
+        id: u64,
+        addresses: ClientSocketAddresses,
+        tcp: TcpOptions,
+    ) -> Rc<ClientRecord> {
         let now = clock::now();
         let record = Rc::new(ClientRecord {
             id,
             addresses,
+            tcp,
             connected_at: now,
             last_command: Cell::new(("NULL", now)),
             ..ClientRecord::default()

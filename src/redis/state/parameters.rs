@@ -20,6 +20,10 @@ pub const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
 pub const SLOWLOG_LENGTH: &str = "slowlog-max-len";
 pub const TRACKED_KEYS: &str = "tracking-table-max-keys";
 
+/// The initial `tcp-keepalive`. Redis has 300, but a dead client that is blocked takes an element
+/// as long as its connection exists.
+pub const DEFAULT_KEEPALIVE_SECONDS: u32 = 15;
+
 pub const SLOWLOG_LENGTH_MAX: usize = 65_536;
 
 /// Each change is a version of the cluster settings, so a namespace makes only 20 per second.
@@ -63,6 +67,7 @@ impl SharedUser {
                 *self.pubsub.notification_classes.lock() = classes;
             }
             IDLE_TIMEOUT => self.idle_timeout_seconds.store(value.parse().ok()?, Relaxed),
+            KEEPALIVE => self.keepalive_seconds.store(value.parse().ok()?, Relaxed),
             SLOWLOG_THRESHOLD => self.slowlog.threshold.store(value.parse().ok()?, Relaxed),
             SLOWLOG_LENGTH => {
                 self.slowlog.set_length_max(SLOWLOG_LENGTH_MAX.min(value.parse().ok()?));
@@ -88,16 +93,10 @@ impl RespServer {
     /// The metaserver has not stored the parameters of a namespace.
     pub(crate) async fn set_parameters(
         &self,
-        mut parameters: ConfigParameters,
+        parameters: ConfigParameters,
         is_repetition: bool,
     ) -> Result<(), RespReply> {
         let Keyspace::Namespace(prefix) = self.user.keyspace() else {
-            // All users share the listener, so only a sole user can change its keepalive.
-            if !self.shared.options.has_users
-                && let Some(seconds) = parameters.remove(KEEPALIVE).and_then(|it| it.parse().ok())
-            {
-                self.shared.keepalive_seconds.store(seconds, Relaxed);
-            }
             self.user.assign(parameters, 0);
             return Ok(());
         };

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::LocalBoxFuture;
@@ -18,7 +18,6 @@ use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{SidecarId, UNREACHABLE_SERVERS_MAX, WorkerAddress};
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 
 use super::namespaces::NamespaceTable;
@@ -29,13 +28,17 @@ use super::users::{DEFAULT_USER, NamedUsers, SharedUser};
 use crate::memory::{BufferBudget, working_memory};
 use crate::options::SidecarOptions;
 use crate::random::random_number;
+use crate::server::tcp::ClientTcpStream;
 
 /// The reading and the writing half of a client's connection.
 pub type ClientStreamHalves = (Box<dyn AsyncRead + Unpin>, Box<dyn AsyncWrite + Unpin>);
 
 /// Performs the server's side of a TLS handshake. This crate does not depend on a TLS library.
-pub type RespTlsHandshake =
-    Arc<dyn Fn(TcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>> + Send + Sync>;
+pub type RespTlsHandshake = Arc<
+    dyn Fn(ClientTcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>>
+        + Send
+        + Sync,
+>;
 
 /// Blocks until it has an RDB file of all keys. This crate does not depend on backups.
 pub type SnapshotSource = Arc<dyn Fn() -> Result<File, String> + Send + Sync>;
@@ -43,10 +46,6 @@ pub type SnapshotSource = Arc<dyn Fn() -> Result<File, String> + Send + Sync>;
 /// Like `SnapshotSource` for a namespace, given its passwords.
 pub type NamespaceSnapshotSource =
     Arc<dyn Fn(Keyspace, NamespaceLogins) -> Result<File, String> + Send + Sync>;
-
-/// The initial `tcp-keepalive`. Redis has 300, but a dead client that is blocked takes an element
-/// as long as its connection exists.
-pub const DEFAULT_KEEPALIVE_SECONDS: u32 = 15;
 
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
@@ -72,8 +71,6 @@ pub struct SharedSidecar {
     pub(crate) run_id: u64,
     /// The TCP port, or 0.
     pub(crate) port: AtomicU16,
-    /// The idle time before the first keepalive probe of a new connection, or 0 for no probes.
-    pub(crate) keepalive_seconds: AtomicU32,
     pub(crate) last_client_id: AtomicU64,
     /// Each connection holds a permit, also after it was killed and until it has ended.
     pub(crate) connection_permits: Arc<Semaphore>,
@@ -111,7 +108,6 @@ impl SharedSidecar {
             since: clock::now(),
             run_id: random_number(),
             port: AtomicU16::new(0),
-            keepalive_seconds: AtomicU32::new(DEFAULT_KEEPALIVE_SECONDS),
             last_client_id: AtomicU64::new(0),
             connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),

@@ -77,6 +77,8 @@ pub struct SharedUser {
     pub rates: Mutex<[CounterRate; 3]>,
     /// 0 keeps idle connections forever.
     pub idle_timeout_seconds: AtomicU32,
+    /// The idle time before the first keepalive probe of a new connection, or 0 for no probes.
+    pub keepalive_seconds: AtomicU32,
     /// Commands wait while the first report asks for the user's permissions.
     pub is_starting: AtomicBool,
     /// The console is open, so the keys of commands are counted.
@@ -118,6 +120,7 @@ impl SharedUser {
             configuring: tokio::sync::Mutex::default(),
             rates: Mutex::default(),
             idle_timeout_seconds: AtomicU32::new(0),
+            keepalive_seconds: AtomicU32::new(super::parameters::DEFAULT_KEEPALIVE_SECONDS),
             is_starting: AtomicBool::new(false),
             is_profiled: AtomicBool::new(false),
             phase: Mutex::new(UserPhase::Starting),

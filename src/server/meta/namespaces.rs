@@ -17,8 +17,11 @@ use crate::mutex::lock;
 
 type SizeReport = Vec<(NamespacePrefix, NamespaceSize)>;
 
-/// Consumers may add a tenth of a full namespace's size, and at least this much.
-const RESERVE_BYTES_MIN: u64 = 1 << 20;
+/// What consumers may add to a full namespace of this size: a tenth, but more to a small one. The
+/// results of small RQ jobs take 1.25 times their space in the queue, until they expire.
+fn reserve_bytes(size: u64) -> u64 {
+    size.saturating_mul(2).clamp(1 << 20, 64 << 20).max(size / 10)
+}
 
 /// Clones share the state.
 #[derive(Clone, Default)]
@@ -183,8 +186,7 @@ impl TrackerState {
                 let (bytes, max) = (self.size(*prefix).kept_bytes(), namespace.options.bytes_max);
                 let start =
                     self.filled_at.get(prefix).copied().filter(|_| is_settled).unwrap_or(bytes);
-                let reserve = RESERVE_BYTES_MIN.max(max.unwrap_or(0) / 10);
-                let has_reserve = bytes.saturating_sub(start) < reserve;
+                let has_reserve = bytes.saturating_sub(start) < reserve_bytes(max.unwrap_or(0));
                 filled_at.insert(*prefix, start);
                 full.insert(
                     *prefix,

@@ -178,6 +178,8 @@ fn consumers_drain_a_queue_on_a_full_server() {
     let replies = redis.pipeline(&["HSET worker state busy", "SET cleanup 1 NX EX 60"]);
     assert_eq!(replies, [Integer(1), ok()]);
     assert_eq!(redis.ask_line("SET lone 1 NX EX 60"), ok());
+    let expired = redis.ask_line("HEXPIRE worker 60 FIELDS 1 seen");
+    assert_eq!(expired, OwnedFrame::Array(vec![Integer(1)]));
     let enqueue = ["MULTI", "HSET job data 1", "EXPIRE job 60", "RPUSH waiting job", "EXEC"];
     assert_error(&redis.pipeline(&enqueue)[4], "OOM");
     for reply in redis.pipeline(&["HSET job data 1", "SET session 1 EX 60", "SADD busy b"]) {

@@ -3,12 +3,13 @@
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
 use tandem::client::block_on;
-use tandem_local::{ClusterSpec, Role};
+use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
 
+use super::namespaces::{assert_closed, create, log_in};
 use super::{start_connected, start_with_spec, text, texts, until_reply};
 use crate::cluster::harness::sidecar::{Redis, TIMEOUT, ok};
-use crate::cluster::harness::{busiest, client, until_healthy, wait};
+use crate::cluster::harness::{busiest, client, one_server, path_text, until_healthy, wait};
 
 fn integers(numbers: &[i64]) -> OwnedFrame {
     Array(numbers.iter().copied().map(Integer).collect())
@@ -16,7 +17,8 @@ fn integers(numbers: &[i64]) -> OwnedFrame {
 
 /// Whether each of the fields `a` and `b` has a TTL of about an hour.
 fn lasts_an_hour(redis: &mut Redis, key: &str) -> Vec<bool> {
-    let Array(ttls) = redis.ask(&["HTTL", key, "FIELDS", "2", "a", "b"]) else { panic!("no TTLs") };
+    let reply = redis.ask(&["HTTL", key, "FIELDS", "2", "a", "b"]);
+    let Array(ttls) = reply else { panic!("{reply:?}") };
     ttls.iter().map(|ttl| matches!(ttl, Integer(3_000..=3_600))).collect()
 }
 
@@ -66,6 +68,49 @@ fn ttls_of_fields_survive_copies_and_a_failover() {
     for key in ["user", "copied", "renamed", "restored"] {
         assert_eq!(lasts_an_hour(&mut redis, key), [true, false], "{key}");
     }
+}
+
+/// Gives a hash too many fields for one read, and lets one expire in each millisecond of a minute.
+fn start_continuous_expiry(redis: &mut Redis) {
+    let script = "for field = ARGV[2], 60000, 20 do \
+                  redis.call('hsetex', KEYS[1], 'px', field, 'fields', 1, field, ARGV[1]) end";
+    for first in 1..=20 {
+        let (value, first) = ("x".repeat(64), first.to_string());
+        assert_eq!(redis.ask(&["EVAL", script, "1", "user", &value, &first]), OwnedFrame::Null);
+    }
+    redis.pipeline(&["HSET user a 1 b 2", "HEXPIRE user 3600 FIELDS 1 a"]);
+}
+
+#[test]
+fn a_hash_is_exported_and_resharded_while_its_fields_expire() {
+    let (cluster, sidecar) = start_with_spec(&one_server(2), &["--timeout", "60s"]);
+    let password = create(&cluster, "shop");
+    let mut redis = log_in(&sidecar, &password);
+    start_continuous_expiry(&mut redis);
+    let run = |line: &str| cluster.run_ok(ADMIN, &Vec::from_iter(line.split(' ')));
+    let exported = run("--namespace shop --timeout 30s -o json export");
+    assert!(exported.contains(r#"["b","2"]"#) && exported.contains(r#"["a","1",3"#));
+    run("--timeout 30s namespace reshard shop --sharded on --disconnect");
+    assert_closed(&mut redis);
+    assert_eq!(lasts_an_hour(&mut log_in(&sidecar, &password), "user"), [true, false]);
+}
+
+#[test]
+fn a_restore_gives_fields_their_remaining_ttls() {
+    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    let deadline = |redis: &mut Redis| match redis.ask_line("HPEXPIRETIME user FIELDS 1 a") {
+        Array(times) if let [Integer(time)] = times[..] => time,
+        other => panic!("{other:?}"),
+    };
+    redis.pipeline(&["HSET user a 1 b 2", "HEXPIRE user 3600 FIELDS 1 a"]);
+    let (saved, backup) = (deadline(&mut redis), cluster.directory().join("backup"));
+    cluster.run_ok(ADMIN, &["admin", "backup", path_text(&backup)]);
+    redis.ask_line("HSETEX user PX 500 FIELDS 2 a 1 b 2");
+    until_reply(&mut redis, "EXISTS user", &Integer(0));
+    cluster.run_ok(ADMIN, &["admin", "restore", path_text(&backup)]);
+    assert!(deadline(&mut redis) >= saved + 400);
+    assert_eq!(lasts_an_hour(&mut redis, "user"), [true, false]);
+    assert_eq!(redis.pipeline(&["SET string 1", "TOUCH user string absent"])[1], Integer(2));
 }
 
 #[test]

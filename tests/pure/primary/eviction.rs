@@ -48,6 +48,10 @@ fn the_oldest_keys_stay_if_they_are_read() {
     for key in hot {
         node.call(Command::Get { key: key.clone() });
     }
+    // A tool that inspects all keys does not use them.
+    for key in &all {
+        node.call(Command::Stat { key: key.clone() });
+    }
     let request = EvictionRequest { set: KeySet(0), cache: None, bytes: 30_000 };
     node.input(WorkerInput::Evict(vec![request]));
     node.run_until(|it| it.store.stats().keys < 400);

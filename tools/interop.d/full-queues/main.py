@@ -14,6 +14,8 @@ from stores import stop_on_sigterm
 CLUSTER_PORT, PORT = 14960, 14971
 SOURCES = Path(__file__).resolve().parent / "apps"
 ERROR = re.compile("Error|error|OOM")
+# The result of a small job is larger than the job.
+JOB_BYTES = (5_000, 10)
 # The registry, the packages, the producer and the worker.
 QUEUES = {
     "rq": ("pip", "rq==2.*", "python with_rq.py", "rq worker --url {url}"),
@@ -21,12 +23,13 @@ QUEUES = {
 }
 
 
-def drain(cluster: Cluster, name: str, packages: Path) -> bool:
-    registry, libraries, producer, worker = QUEUES[name]
-    home = packages / name
-    url = cluster.run("namespace", "create", name, "--size", "2MiB").strip().replace(":6379", f":{PORT}")
+def drain(cluster: Cluster, queue: str, job_bytes: int, packages: Path) -> bool:
+    registry, libraries, producer, worker = QUEUES[queue]
+    home, name = packages / queue, f"{queue}-{job_bytes}"
+    url = cluster.run("namespace", "create", name, "--size", "1MiB").strip().replace(":6379", f":{PORT}")
     done, log = cluster.folder / f"{name}.done", cluster.folder / f"{name}.log"
     env = install(registry, libraries, home, SOURCES) | {"REDIS_URL": url, "DONE_FILE": str(done)}
+    env["JOB_BYTES"] = str(job_bytes)
     accepted = subprocess.check_output(producer.split(), cwd=home, env=env, text=True, timeout=300).split()
     done.touch()
     with background(worker.format(url=url).split(), log, home, env) as process:
@@ -36,7 +39,7 @@ def drain(cluster: Cluster, name: str, packages: Path) -> bool:
             return bool(has_failed) or set(done.read_text().split()) >= set(accepted)
 
         with suppress(TimeoutError):
-            until("the jobs", 120, has_ended)
+            until("the jobs", 600, has_ended)
     ran, output = done.read_text().split(), log.read_text()
     has_passed = bool(accepted) and sorted(ran) == sorted(accepted) and not ERROR.search(output)
     print(f"{name}: {len(accepted)} jobs until OOM, of which {len(ran)} ran", flush=True)
@@ -56,7 +59,8 @@ def main() -> int:
         cluster.start()
         cluster.start_sidecar(PORT, "--timeout", "30s")
         try:
-            results = [drain(cluster, name, options.packages.resolve()) for name in QUEUES]
+            packages = options.packages.resolve()
+            results = [drain(cluster, queue, size, packages) for queue in QUEUES for size in JOB_BYTES]
         except Unavailable as error:
             print(f"skipped: {error}")
             return 3

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use tandem_client::Only;
 use tandem_client::engine::{BatchOutcome, EngineError};
+use tandem_protocol::collections::hash::{FieldTtlAction, HashOperation};
 use tandem_protocol::collections::{Operation, ValueKind};
 use tandem_protocol::message::{
     Action, Batch, Condition, Requirement, Step, StepAction, StepResult, Ttl, Update,
@@ -26,7 +27,7 @@ const RECORD_FIELDS_MAX: u32 = 128;
 pub enum ReserveUse {
     /// They remove elements from a collection.
     Consumer,
-    /// They are small, and take a lock, or set a TTL and add to a set.
+    /// They are small, and take a lock, give fields a TTL, or set a TTL and add to a set.
     Registration,
     /// They are small, and change only hashes. Those must exist and be small too.
     RecordUpdate,
@@ -38,6 +39,7 @@ impl ReserveUse {
             return Some(ReserveUse::Consumer);
         }
         let stored = steps.iter().filter(|step| step.stores() && !takes_lock(step));
+        let stored = stored.filter(|step| !expires_fields(step));
         let kinds = Vec::from_iter(stored.map(|step| operation_of(step)?.kind()));
         let are_all = |allowed: &[ValueKind]| {
             kinds.iter().all(|kind| kind.is_some_and(|kind| allowed.contains(&kind)))
@@ -77,6 +79,11 @@ fn takes_lock(step: &Step) -> bool {
 
 fn locks(update: &Update) -> bool {
     matches!(update, Update { only: Only::Absent, action: Action::Put(Ttl::Milliseconds(_)) })
+}
+
+fn expires_fields(step: &Step) -> bool {
+    let Some(Operation::Hash(HashOperation::Ttl(ttl))) = operation_of(step) else { return false };
+    matches!(ttl.action, FieldTtlAction::Change { .. } | FieldTtlAction::Get { .. })
 }
 
 fn sets_ttl(step: &Step) -> bool {

@@ -150,7 +150,7 @@ impl Primary {
                 // client's next follower read does not go back in time (rule 18).
                 let has_position = found.is_some() || state.log.committed() == started_at;
                 if has_position && expiry.is_none_or(|it| it > ctx.ttl_time()) {
-                    if found.is_some() {
+                    if found.is_some() && kind != PointRead::Stat {
                         note_use(state, ctx, &key);
                     }
                     let revision = found.as_ref().map(|it| it.revision).unwrap_or_default();

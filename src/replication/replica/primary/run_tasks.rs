@@ -4,7 +4,7 @@ use tandem_protocol::message::{Command, DeclineReason, Outcome, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
-use super::eviction::note_use;
+use super::eviction::{note_use, only_inspects};
 use super::requests::{QueuedRequest, UnansweredRequests};
 use super::task::{Job, LoadState, SliceDecision, Task, Ticket};
 use crate::replica::state::ReplicaState;
@@ -141,7 +141,7 @@ impl Primary {
     }
 
     fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
-        if task.job.request().is_some() {
+        if task.job.request().is_some_and(|queued| !only_inspects(&queued.request.command)) {
             for row in task.rows.as_slice().iter().filter(|row| row.state.is_some()) {
                 note_use(state, ctx, &row.key);
             }

@@ -54,7 +54,7 @@ fn until_shown(cluster: &TestCluster, name: &str, condition: impl Fn(&Value) -> 
     });
 }
 
-fn assert_closed(redis: &mut Redis) {
+pub(super) fn assert_closed(redis: &mut Redis) {
     assert_eq!(redis.stream().read(&mut [0; 64]).ok(), Some(0));
 }
 

@@ -9,12 +9,13 @@ if (process.argv[2] === "worker") {
   new Worker("full", work, { connection }).on("error", console.error);
 } else {
   const queue = new Queue("full", { connection });
+  const jobBytes = Number(process.env.JOB_BYTES);
   for (let number = 0; ; number++) {
-    await queue.add("work", { number, data: "x".repeat(5000) }).catch((error) => {
+    await queue.add("work", { number, data: "x".repeat(jobBytes) }).catch((error) => {
       if (!error.message.includes("OOM")) throw error;
       process.exit(0);
     });
     console.log(number);
-    await setTimeout(20);
+    await setTimeout(jobBytes / 250);
   }
 }

@@ -17,10 +17,11 @@ def work(number: int, _data: bytes) -> None:
 
 if __name__ == "__main__":
     queue = Queue(connection=Redis.from_url(os.environ["REDIS_URL"]))
+    job_bytes = int(os.environ["JOB_BYTES"])
     for number in itertools.count():
         try:
-            queue.enqueue("with_rq.work", number, os.urandom(5_000))
+            queue.enqueue("with_rq.work", number, os.urandom(job_bytes))
         except OutOfMemoryError:
             break
         print(number)
-        time.sleep(0.02)
+        time.sleep(job_bytes / 250_000)

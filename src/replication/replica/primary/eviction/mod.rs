@@ -14,6 +14,7 @@ mod candidates;
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::KeyEvent;
+use tandem_protocol::message::{Command, Step, StepAction};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, stored_bytes};
 use tandem_protocol::settings::{CacheRule, CacheRules, EvictionPolicy};
@@ -82,6 +83,13 @@ fn cache_of<'a>(rules: &'a CacheRules, key: &Key, expiration: Expiration) -> Opt
             .filter(|cache| rules.0[*cache].policy != EvictionPolicy::VolatileLru),
         _ => rules.cache_of(key),
     }
+}
+
+/// Whether a command only asks about its keys, as the tools do that inspect a whole database.
+pub fn only_inspects(command: &Command) -> bool {
+    let Command::Batch(command) = command else { return matches!(command, Command::Stat { .. }) };
+    let is_stat = |step: &Step| matches!(step.action, StepAction::Stat);
+    command.script().is_none() && command.batch.steps.iter().all(is_stat)
 }
 
 /// A request has found `key`.

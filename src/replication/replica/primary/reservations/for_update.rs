@@ -3,7 +3,9 @@
 //! Those are exports, which may lack write permission, and the transactions of version 0.1.2. Their
 //! requests do not name the reservation, so any batch with a condition on the key counts as theirs.
 
-use tandem_protocol::message::{Requirement, Reservation, StepAction, TransactionNonce};
+use tandem_protocol::message::{
+    BatchCommand, Requirement, Reservation, Step, StepAction, TransactionNonce,
+};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 
@@ -15,6 +17,15 @@ pub(super) const ANONYMOUS: Reservation =
 
 /// The reservation ends after this time, unless pages of its key are read.
 const TIMEOUT: Span = Span::from_millis(100);
+
+/// Whether a request continues the export of a key for which `reservation` defers the expiry of
+/// fields. It must not wait for that expiry, which would change the revision that it reads.
+pub fn continues_export(queued: &QueuedRequest, reservation: Reservation) -> bool {
+    let Some(BatchCommand { batch, .. }) = queued.batch() else { return false };
+    let is_pages = |step: &Step| matches!(step.action, StepAction::Pages(_));
+    let Some(pages) = batch.steps.last().filter(|step| is_pages(step)) else { return false };
+    reservation == ANONYMOUS && batch.is_read_only() && batch.keys().all(|key| *key == pages.key)
+}
 
 impl Reservations {
     /// Reserves the key of a `GetForUpdate`. Returns false if the request must wait instead.

@@ -17,6 +17,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, Key};
 
+pub use self::for_update::continues_export;
 use super::requests::{ParkedRequests, QueuedRequest, ReservationConflict};
 use crate::replica::{ReplicaContext, Wait, WaitParty};
 

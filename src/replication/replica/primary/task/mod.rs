@@ -43,7 +43,7 @@ use self::key_queues::KeyQueues;
 use self::loading::LoadingTask;
 use self::progress::ReservedIds;
 use super::requests::QueuedRequest;
-use super::reservations::Reservations;
+use super::reservations::{Reservations, continues_export};
 use super::transactions::TransactionTable;
 use crate::replica::state::ReplicaState;
 use crate::replica::{ReplicaContext, Wait, WaitParty};
@@ -389,6 +389,9 @@ impl Tasks {
                     };
                     match reservations.defer_expiry(&row.key, deadline) {
                         Some((_, reservation)) if Some(reservation) == own => {}
+                        Some((_, reservation))
+                            if upkeep != KeyUpkeep::Expire
+                                && continues_export(queued, reservation) => {}
                         Some(_) if !queued.may_wait() => {
                             state.reply_executed(ctx, queued.handle, Outcome::LockConflict);
                             return None;

@@ -128,7 +128,8 @@ impl Sidecar {
                 while let Some((stream, is_serving)) = accepted.recv().await {
                     let (reader, writer) = tokio::io::split(stream);
                     let halves: ClientStreamHalves = (Box::new(reader), Box::new(writer));
-                    let serve = server.clone().serve(halves, ClientSocketAddresses::default());
+                    let addresses = ClientSocketAddresses::default();
+                    let serve = server.clone().serve(halves, addresses, Default::default());
                     spawn_local(async move {
                         serve.await;
                         drop(is_serving);
