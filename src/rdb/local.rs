@@ -139,8 +139,8 @@ impl CollectionView<'_> {
         }
     }
 
-    /// Ignores the TTLs of fields. The boundaries of chunks depend only on the entries, not on their
-    /// pages.
+    /// Ignores the TTLs of fields. The boundaries of chunks depend only on the entries, not on
+    /// their pages.
     pub fn compare(
         &self,
         original: &CollectionView<'_>,

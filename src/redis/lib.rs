@@ -55,7 +55,6 @@ pub use options::SidecarOptions;
 #[cfg(feature = "hooks")]
 pub use random::seed_thread;
 pub use server::listener::{ListenAddress, ListeningSocket};
-pub use server::tcp::{ClientTcpStream, TcpOptions};
 pub use state::RespServer;
 pub use state::clients::ClientSocketAddresses;
 pub use state::namespaces::NamespaceConnector;
@@ -64,5 +63,6 @@ pub use state::shared::{
     ClientStreamHalves, NamespaceSnapshotSource, RespTlsHandshake, SharedSidecar, SnapshotSource,
 };
 pub use state::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
+pub use state::tcp::{ClientTcpStream, TcpOptions};
 pub use state::threads::SidecarThreadInbox;
 pub use state::users::{DEFAULT_USER, PasswordCheck, UserDefinition, UserIdentity};

@@ -87,8 +87,8 @@ impl RawChunk {
         })
     }
 
-    /// Moves all deadlines of a hash by the same time, which keeps their order and the stale fields.
-    /// Returns `None` if an entry is corrupt.
+    /// Moves all deadlines of a hash by the same time, which keeps their order and the stale
+    /// fields. Returns `None` if an entry is corrupt.
     #[must_use]
     pub fn delay_field_deadlines(mut self, delay_ms: u64) -> Option<RawChunk> {
         // Deadlines are signed in Redis, so the sum fits. 0 means that no field is stale.

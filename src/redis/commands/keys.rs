@@ -17,8 +17,8 @@ use crate::commands::key_command::{KeyCommand, KeyOp};
 use crate::commands::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
-/// A cache does not count `KeyOp::Stat` as a use (rule 71). This read tells as well whether a key of
-/// any type exists, and transfers no value.
+/// A cache does not count `KeyOp::Stat` as a use (rule 71). This read tells as well whether a key
+/// of any type exists, and transfers no value.
 pub(super) fn touch(args: &[Bytes]) -> ParseResult {
     let read = KeyOp::Collection(Operation::Hash(HashOperation::Len).encode());
     multi_key(args, read, ReplyFormat::Exists, ReplyAggregation::Sum)

@@ -13,12 +13,12 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_local;
 
 use super::listener::ListeningSocket;
-use super::tcp::{ClientTcpStream, TcpOptions};
 use crate::connection::RespConnection;
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::state::RespServer;
 use crate::state::clients::ClientSocketAddresses;
 use crate::state::shared::{ClientStreamHalves, RespTlsHandshake, SharedSidecar};
+use crate::state::tcp::{ClientTcpStream, TcpOptions};
 use crate::state::tracked_stream::TrackedStream;
 
 /// The delay after a failed `accept`.

@@ -4,4 +4,3 @@ mod accept;
 pub mod listener;
 mod sentinel;
 mod socket_file;
-pub mod tcp;

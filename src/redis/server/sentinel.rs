@@ -21,13 +21,13 @@ use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::accept::{ACCEPT_RETRY_DELAY, HANDSHAKE_TIMEOUT};
-use super::tcp::{ClientTcpStream, set_keepalive};
 use crate::introspection::sentinel::{SentinelFacts, SentinelOptions, SentinelSession};
 use crate::resp::parser::{ProtocolError, RequestLimits, RequestParser, RespRequest};
 use crate::resp::reply::RespReply;
 use crate::state::RespServer;
 use crate::state::parameters::DEFAULT_KEEPALIVE_SECONDS;
 use crate::state::shared::{ClientStreamHalves, SharedSidecar};
+use crate::state::tcp::{ClientTcpStream, set_keepalive};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(1);

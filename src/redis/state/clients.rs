@@ -11,9 +11,9 @@ use tandem_os::clock;
 use tandem_protocol::time::Time;
 
 use super::stats::SidecarStats;
+use super::tcp::TcpOptions;
 use crate::pubsub::PushQueue;
 use crate::resp::reply::RespVersion;
-use crate::server::tcp::TcpOptions;
 
 /// The two ends of a connection, as `HOST:PORT` or `PATH:0`, and its file descriptor.
 #[derive(Clone, Debug, Default)]

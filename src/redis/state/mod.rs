@@ -12,6 +12,7 @@ pub mod reports;
 pub mod shared;
 pub mod slowlog;
 pub mod stats;
+pub mod tcp;
 pub mod threads;
 pub mod tracked_stream;
 pub mod users;

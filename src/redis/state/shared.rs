@@ -23,12 +23,12 @@ use tokio::sync::Semaphore;
 use super::namespaces::NamespaceTable;
 use super::reports::SidecarLocation;
 use super::stats::CommandLatencyObserver;
+use super::tcp::ClientTcpStream;
 use super::threads::{SidecarThreadInbox, SidecarThreads};
 use super::users::{DEFAULT_USER, NamedUsers, SharedUser};
 use crate::memory::{BufferBudget, working_memory};
 use crate::options::SidecarOptions;
 use crate::random::random_number;
-use crate::server::tcp::ClientTcpStream;
 
 /// The reading and the writing half of a client's connection.
 pub type ClientStreamHalves = (Box<dyn AsyncRead + Unpin>, Box<dyn AsyncWrite + Unpin>);

@@ -11,7 +11,7 @@ use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-use crate::state::shared::ClientStreamHalves;
+use super::shared::ClientStreamHalves;
 
 /// A connection fails after this many unanswered keepalive probes, as in Redis.
 const KEEPALIVE_PROBES: u32 = 3;
@@ -25,15 +25,15 @@ pub struct ClientTcpStream(Rc<RefCell<TcpStream>>);
 pub struct TcpOptions(Weak<RefCell<TcpStream>>);
 
 impl ClientTcpStream {
-    pub(super) fn new(stream: TcpStream) -> ClientTcpStream {
+    pub(crate) fn new(stream: TcpStream) -> ClientTcpStream {
         ClientTcpStream(Rc::new(stream.into()))
     }
 
-    pub(super) fn options(&self) -> TcpOptions {
+    pub(crate) fn options(&self) -> TcpOptions {
         TcpOptions(Rc::downgrade(&self.0))
     }
 
-    pub(super) fn into_halves(self) -> ClientStreamHalves {
+    pub(crate) fn into_halves(self) -> ClientStreamHalves {
         (Box::new(self.clone()), Box::new(self))
     }
 }
@@ -49,7 +49,7 @@ impl TcpOptions {
     }
 }
 
-pub(super) fn set_keepalive(stream: &TcpStream, idle_seconds: u32) -> io::Result<()> {
+pub(crate) fn set_keepalive(stream: &TcpStream, idle_seconds: u32) -> io::Result<()> {
     if idle_seconds > 0 {
         let seconds = |count: u32| Duration::from_secs(count.into());
         sockopt::set_tcp_keepidle(stream, seconds(idle_seconds))?;
