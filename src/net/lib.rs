@@ -12,7 +12,7 @@
 //!
 //! | Directory | Subject |
 //! |---|---|
-//! | `admission` | The queue of incoming handshakes (docs/overload.md) |
+//! | `admission` | The queue of incoming handshakes (docs/internals/overload.md) |
 //! | `connection` | The handshake, streams, send queues and QUIC parameters |
 //! | `socket` | UDP with send batching, and an in-memory network for tests |
 //! | `tls` | Credentials, their reloading, verification and revocation |

@@ -1,6 +1,6 @@
 //! The parameters of overload control, and the relations between them.
 //!
-//! docs/overload.md describes the mechanism, and the benchmarks whose results are quoted here.
+//! docs/internals/overload.md describes the mechanism, and the benchmarks that are quoted here.
 //! "Without it" is the result of disabling one heuristic. No parameter affects safety.
 
 use super::time::Span;

@@ -30,11 +30,11 @@ pub const RULES: &[Rule] = &[
         remedy: "name it by its path from the root, src/, src/protocol/ or tests/",
         check: named_files,
         bad: &[
-            ("docs/testing.md", "| 1 | `scenarios/nothing.txt` |\n"),
+            ("docs/internals/testing.md", "| 1 | `scenarios/nothing.txt` |\n"),
             ("ARCHITECTURE.md", "`meta/nothing.rs`, `meta/nowhere/`\n"),
         ],
         good: &[
-            ("docs/testing.md", "`scenarios/birth.txt`, `src/lib.rs` and `a_test`\n"),
+            ("docs/internals/testing.md", "`scenarios/birth.txt`, `src/lib.rs` and `a_test`\n"),
             ("ARCHITECTURE.md", "`src/lib.rs`, `wire/mod.rs`, `src/net/` and `log/*.log`\n"),
         ],
     },

@@ -1,4 +1,4 @@
-//! Recoveries: the durable intent log of the four steps (see "A recovery" in docs/protocol.md).
+//! Recoveries: the durable intent log of the four steps (docs/internals/protocol.md).
 //!
 //! A row is written before the first step that acts on a suspicion or a death. Each step derives
 //! its completion from the configurations, so neither a restart nor a step that another change

@@ -28,8 +28,9 @@ pub enum LinkPurpose {
     FencedControl(VotersVersion),
 }
 
-/// The features of version 0.2.0, which every server and metaserver must have. `docs/formats.md`
-/// lists them. The constants below name those that an older client may lack.
+/// The features of version 0.2.0, which every server and metaserver must have.
+/// `docs/internals/formats.md` lists them. The constants below name those that an older client may
+/// lack.
 pub const FEATURES_OF_0_2_0: u64 = ((1 << 44) - 1) & !(1 << 38);
 
 /// A client that knows the refusals of the metaserver that came with durable storage.

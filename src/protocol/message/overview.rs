@@ -13,7 +13,7 @@
 //!    `MetaStatusSources::add_to` (`server/meta/clients.rs`) if the state machine does not know it.
 //! 3. Show it in `src/cli/status/table.rs` and `src/server/status/json.rs`.
 //! 4. Add a sample with only that section (`wire/tests/samples/overview.rs`), and list the tag in
-//!    `docs/formats.md`.
+//!    `docs/internals/formats.md`.
 //!
 //! A released section never changes its tag or its type: more data goes into a new section.
 

@@ -16,7 +16,8 @@ use tandem_protocol::message::{Batch, Condition, Step};
 use crate::commands::errors::error_reply;
 use crate::resp::reply::RespReply;
 
-/// The first byte of the stored value (docs/formats.md). Version 2 appends `CheckpointDetails`.
+/// The first byte of the stored value (docs/internals/formats.md). Version 2 appends
+/// `CheckpointDetails`.
 const VERSION_1: u8 = 1;
 const VERSION_2: u8 = 2;
 

@@ -15,7 +15,7 @@
 //! | `state` | the log, the deduplication table, and all else that every role has |
 //!
 //! The protocol is PacificA (MSR-TR-2008-25, sections 2 and 4). Rule numbers refer to
-//! docs/protocol.md.
+//! docs/internals/protocol.md.
 
 mod context;
 mod dispatch;

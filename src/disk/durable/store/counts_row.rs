@@ -1,4 +1,4 @@
-//! The stored form of a checkpoint's key counts (`docs/formats.md`).
+//! The stored form of a checkpoint's key counts (`docs/internals/formats.md`).
 
 use tandem_protocol::database::Database;
 use tandem_protocol::key_counts::{KeyCounts, SharedKeyCounts};

@@ -112,7 +112,7 @@ impl TransactionTable {
 
     /// Asks the record key sets about the intents that their coordinators have not resolved in
     /// time, and about those with a key that `is_awaited`. Queries about the others would slow an
-    /// overloaded cluster further, because all of its intents are old (docs/overload.md).
+    /// overloaded cluster further, because all of its intents are old (docs/internals/overload.md).
     pub fn query_intents(
         &mut self,
         state: &ReplicaState,
