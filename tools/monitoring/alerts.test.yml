@@ -27,6 +27,7 @@ tests:
           - exp_labels: { job: shop, severity: critical }
             exp_annotations: &down
               summary: "No metaserver is active: automatic failover is unavailable"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#no-metaserver-is-active"
           - exp_labels: { job: pods, cluster: "y", severity: critical }
             exp_annotations: *down
   - name: no metaserver was ever scraped
@@ -46,7 +47,9 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: 2 key sets have lost acknowledged writes }
+            exp_annotations:
+              summary: 2 key sets have lost acknowledged writes
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#key-sets-are-lost"
       - { alertname: TandemWritesLost, eval_time: 2m, exp_alerts: [] }
   - name: damage alerts until it is discarded, and a repair for a day
     interval: 1m
@@ -61,19 +64,25 @@ tests:
         eval_time: 1m
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: 2 key sets have keys that are damaged on every replica }
+            exp_annotations:
+              summary: 2 key sets have keys that are damaged on every replica
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#keys-are-damaged-on-every-replica"
       - { alertname: TandemKeysDamaged, eval_time: 2m, exp_alerts: [] }
       - alertname: TandemDamageFound
         eval_time: 23h
         exp_alerts:
           - exp_labels: { server: "1", severity: warning }
-            exp_annotations: { summary: "Server 1 has found damaged data: check its disk and memory" }
+            exp_annotations:
+              summary: "Server 1 has found damaged data: check its disk and memory"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
       - { alertname: TandemDamageFound, eval_time: 25h, exp_alerts: [] }
       - alertname: TandemScrubOverdue
         eval_time: 65m
         exp_alerts:
           - exp_labels: { server: "2", severity: warning }
-            exp_annotations: { summary: The scrub of server 2 is overdue }
+            exp_annotations:
+              summary: The scrub of server 2 is overdue
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
       - { alertname: TandemScrubOverdue, eval_time: 75m, exp_alerts: [] }
   - name: a clock that stays fast or slow alerts
     interval: 1m
@@ -87,9 +96,13 @@ tests:
         eval_time: 6m
         exp_alerts:
           - exp_labels: { process: server-1, severity: warning }
-            exp_annotations: { summary: "The clock of server-1 differs from the cluster's by 10m 0s" }
+            exp_annotations:
+              summary: "The clock of server-1 differs from the cluster's by 10m 0s"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#clocks-differ"
           - exp_labels: { process: server-2, severity: warning }
-            exp_annotations: { summary: "The clock of server-2 differs from the cluster's by 6s" }
+            exp_annotations:
+              summary: "The clock of server-2 differs from the cluster's by 6s"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#clocks-differ"
       - { alertname: TandemClockSkew, eval_time: 12m, exp_alerts: [] }
   - name: the alerts about the deployment resolve
     interval: 1m
@@ -117,12 +130,16 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: { server: "3", severity: warning }
-            exp_annotations: { summary: "Server 3 is up, but 2 sidecars cannot reach it" }
+            exp_annotations:
+              summary: "Server 3 is up, but 2 sidecars cannot reach it"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-server-is-unreachable"
       - alertname: TandemSidecarCertificateEnds
         eval_time: 3m
         exp_alerts:
           - exp_labels: { identity: client/app, severity: warning }
-            exp_annotations: { summary: "A sidecar's certificate for client/app expires in 1d 0h 0m 0s" }
+            exp_annotations:
+              summary: "A sidecar's certificate for client/app expires in 1d 0h 0m 0s"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"
       - { alertname: TandemServerUnreachable, eval_time: 8m, exp_alerts: [] }
       - { alertname: TandemSidecarCertificateEnds, eval_time: 8m, exp_alerts: [] }
   - name: the archiver's alerts fire and resolve

@@ -1,4 +1,5 @@
-# Alerts for Prometheus. The manual's monitoring page describes how to respond to each alert.
+# Alerts for Prometheus. Each `runbook_url` names a section of docs/runbook.md, at the path where the
+# Debian package installs it. If you publish the manual, replace that prefix.
 groups:
   - name: tandem
     rules:
@@ -8,26 +9,31 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} key sets are unavailable"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#key-sets-are-unavailable"
       - alert: TandemKeySetsLost
         expr: tandem_key_sets{state="lost"} > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} key sets have lost all of their replicas"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#key-sets-are-lost"
       - alert: TandemWritesLost
         expr: tandem_key_sets_with_lost_writes > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} key sets have lost acknowledged writes"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#key-sets-are-lost"
       - alert: TandemKeysDamaged
         expr: tandem_key_sets_damaged > 0
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} key sets have keys that are damaged on every replica"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#keys-are-damaged-on-every-replica"
       - alert: TandemMetaserverStoreFull
         expr: tandem_metaserver_store_full > 0
         labels: { severity: critical }
         annotations:
           summary: "The metaserver's disk or etcd is full: no key set can fail over"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-disk-is-full"
       # Only an active metaserver exports tandem_key_sets. A cluster, identified by `job` and
       # `cluster`, should have one if a target exported the metric before, or if no server is
       # connected to a metaserver.
@@ -45,110 +51,129 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No metaserver is active: automatic failover is unavailable"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#no-metaserver-is-active"
       - alert: TandemServerFull
         expr: tandem_server_full == 1
         for: 15s
         labels: { severity: critical }
         annotations:
           summary: "Server {{ $labels.server }} is full and rejects writes that need more space"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-disk-is-full"
       - alert: TandemServerFilling
         expr: tandem_server_space_used_ratio >= 0.85
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is {{ $value | humanizePercentage }} full"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-disk-is-full"
       - alert: TandemServerDown
         expr: tandem_server_up == 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is down: the metaserver receives no heartbeats"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-server-is-down"
       - alert: TandemTransactionsBlocked
         expr: tandem_transaction_intents_blocked > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "Keys on {{ $labels.instance }} are locked until key set {{ $labels.key_set }} is available"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#key-sets-are-unavailable"
       - alert: TandemStandbyMissing
         expr: tandem_metaserver_up == 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "Metaserver {{ $labels.metaserver }} is not registered as a standby and cannot take over"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-metaserver-is-missing"
       - alert: TandemNoHostFailureTolerated
         expr: tandem_tolerated_failures{domain="host"} == 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The cluster would not survive the loss of one host"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#the-cluster-is-at-risk"
       - alert: TandemAtRisk
         expr: tandem_risk == 1
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "The deployment has a weakness: {{ $labels.risk }}"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#the-cluster-is-at-risk"
       - alert: TandemCopiesMissing
         expr: tandem_key_sets_missing_copies > 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} key sets have fewer replicas than configured"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-server-is-down"
       - alert: TandemCertificateEnds
         expr: tandem_certificate_ends_seconds - time() < 14 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"
       - alert: TandemSidecarCertificateEnds
         expr: tandem_sidecar_certificate_ends_seconds - time() < 14 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "A sidecar's certificate for {{ $labels.identity }} expires in {{ $value | humanizeDuration }}"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"
       - alert: TandemServerUnreachable
         expr: tandem_server_cut_off_sidecars > 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is up, but {{ $value }} sidecars cannot reach it"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-server-is-unreachable"
       - alert: TandemDamageFound
         expr: sum without (of) (increase(tandem_repairs_total[1d])) > 0
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} has found damaged data: check its disk and memory"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
       - alert: TandemScrubOverdue
         expr: tandem_scrub_overdue > 0
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "The scrub of server {{ $labels.server }} is overdue"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
       - alert: TandemClockSkew
         expr: abs(tandem_clock_skew_seconds) > 5
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.process }} differs from the cluster's by {{ $value | humanizeDuration }}"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#clocks-differ"
       - alert: TandemNamespaceNearlyFull
         expr: (tandem_namespace_bytes - tandem_namespace_cache_bytes) / tandem_namespace_size_bytes > 0.9
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The namespace {{ $labels.name }} has {{ $value | humanizePercentage }} of its size outside its caches"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-namespace-is-full"
       - alert: TandemArchiveLimited
         expr: tandem_archive_retention_shortened + tandem_archive_limit_exceeded > 0
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "The size limit of the archive on {{ $labels.instance }} is too low for its retention period"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#backups-are-old"
       - alert: TandemArchiveStalled
         expr: tandem_archive_disk_full > 0 or time() - tandem_archive_latest_seconds > 300
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The archive on {{ $labels.instance }} has a full disk, or lacks the latest writes"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#backups-are-old"
       - alert: TandemBackupOld
         expr: time() - tandem_last_backup_seconds > 2 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The last backup is {{ $value | humanizeDuration }} old"
+          runbook_url: "file:///usr/share/doc/tandem/runbook.md#backups-are-old"
