@@ -1,6 +1,6 @@
 """Seeded batches of commands: single, pipelined, in MULTI, under WATCH and in scripts.
 
-The generator avoids only the differences that docs/redis.md lists. Comments name them.
+The generator avoids only the differences that docs/from-redis.md lists. Comments name them.
 """
 
 import hashlib

@@ -1,4 +1,4 @@
-"""Why tests of Valkey's suite fail or are not run. docs/redis.md has the same reasons.
+"""Why tests of Valkey's suite fail or are not run.
 
 Every test that runs and fails counts as a failure, unless its reason is `INTERNALS`.
 """
