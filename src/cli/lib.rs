@@ -29,6 +29,8 @@ mod namespaces;
 mod output;
 mod parser;
 mod reachability;
+#[cfg(test)]
+mod reference;
 mod repl;
 mod runner;
 mod script_executor;

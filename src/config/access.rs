@@ -9,9 +9,8 @@ use tandem_protocol::types::Key;
 use toml::Spanned;
 
 use super::error::ConfigError;
+use super::schema::GRANT;
 use super::section::TomlSection;
-
-pub(super) const GRANT: &[&str] = &["databases", "read", "write", "requests", "bytes", "stored"];
 
 /// The highest configurable request rate, per second.
 const REQUESTS_MAX: u64 = 1_000_000_000;

@@ -6,9 +6,8 @@ use tandem_protocol::types::Key;
 use toml::Spanned;
 
 use super::error::ConfigError;
+use super::schema::CACHE;
 use super::section::TomlSection;
-
-pub(super) const CACHE: &[&str] = &["database", "prefix", "except", "size", "policy"];
 
 /// The limit on the prefixes of one cache together.
 const PREFIX_BYTES_MAX: usize = 1 << 10;

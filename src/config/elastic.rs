@@ -6,9 +6,8 @@ use tandem_protocol::settings::{ElasticSettings, Scaling};
 use toml::Spanned;
 
 use super::error::ConfigError;
+use super::schema::ELASTIC;
 use super::section::TomlSection;
-
-pub(super) const ELASTIC: &[&str] = &["balance", "high", "low", "min", "max", "hold", "dry_run"];
 
 const LOAD_MAX: u64 = 1_000_000_000;
 const HOLD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);

@@ -7,14 +7,10 @@ use toml::Spanned;
 
 use super::error::ConfigError;
 use super::parse::{metaserver, zone};
+use super::schema::{ETCD, STANDBY};
 use super::section::TomlSection;
 use super::{CredentialFiles, MetaAddresses, MetaConfig};
 use crate::conflicts::ProcessResources;
-
-pub(super) const ETCD: &[&str] =
-    &["endpoints", "prefix", "user", "password_file", "ca", "certificate", "key"];
-pub(super) const STANDBY: &[&str] =
-    &["id", "listen", "advertise", "client_listen", "client_advertise", "state", "witness", "zone"];
 
 /// The default prefix of Tandem's keys in etcd.
 const PREFIX: &str = "/tandem/";

@@ -5,16 +5,15 @@ use tandem_protocol::settings::KEY_RULES_MAX;
 use tandem_protocol::types::Key;
 
 use super::error::ConfigError;
+use super::schema::KEY_RULE;
 use super::section::TomlSection;
-
-pub(super) const KEYS: &[&str] = &["prefix", "ack", "on_pending"];
 
 const PREFIX_BYTES_MAX: usize = 1 << 10;
 
 pub(super) fn key_rules(root: &TomlSection<'_>) -> Result<KeyRules, ConfigError> {
     let mut rules: Vec<(Key, _)> = Vec::new();
     for (table, span) in root.tables("keys")? {
-        let section = TomlSection::new(root.source, "keys", KEYS, table, span)?;
+        let section = TomlSection::new(root.source, "keys", KEY_RULE, table, span)?;
         let wrong = |key, problem, remedy: &str| Err(section.error_at(key, problem, remedy));
         let prefix = section.required("prefix", section.text("prefix")?)?;
         let prefix = Key::copy_from_slice(prefix.get_ref().as_bytes());

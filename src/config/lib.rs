@@ -23,6 +23,8 @@ mod namespaces;
 mod parse;
 mod paths;
 mod redis_users;
+#[doc(hidden)]
+pub mod schema;
 mod section;
 mod settings_file;
 #[cfg(test)]

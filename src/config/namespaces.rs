@@ -6,19 +6,9 @@ use tandem_protocol::database::DatabaseNumber;
 use tandem_protocol::settings::{Namespace, NamespaceOptions};
 
 use super::error::{ConfigError, ConfigSource};
+use super::schema::{NAMESPACE, ROOT};
 use super::section::TomlSection;
 use super::{parse, read_text};
-
-pub(super) const NAMESPACE: &[&str] = &[
-    "name",
-    "size",
-    "databases",
-    "cache_databases",
-    "cache_policy",
-    "flush",
-    "sharded",
-    "password_file",
-];
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct DeclaredNamespace {
@@ -37,7 +27,7 @@ impl DeclaredNamespace {
     pub fn load(path: &Path) -> Result<Vec<DeclaredNamespace>, ConfigError> {
         let source = ConfigSource { path, text: &read_text(path)? };
         let parsed = parse::document(source)?;
-        declared(&TomlSection::new(source, "", parse::ROOT, parsed.get_ref(), 0..0)?)
+        declared(&TomlSection::new(source, "", ROOT, parsed.get_ref(), 0..0)?)
     }
 }
 

@@ -21,6 +21,7 @@ use super::error::{ConfigError, ConfigSource};
 use super::etcd::metaservers;
 use super::keys::key_rules;
 use super::memory::memory_budget;
+use super::schema::{CERTS, CLUSTER, LIMITS, META, METRICS, NAMED, ROOT, SERVER};
 use super::section::{TomlSection, size_text};
 use super::{
     Address, Addresses, ClusterConfig, CredentialFiles, Engine, IDLE_AFTER, KEY_SETS, KEY_SETS_MAX,
@@ -55,58 +56,6 @@ const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 
 /// A grace period of at most this multiple of the lease is rejected.
 const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
-
-pub(super) const ROOT: &[&str] = &[
-    "cluster",
-    "limits",
-    "meta",
-    "server",
-    "certs",
-    "client",
-    "admin",
-    "metrics",
-    "etcd",
-    "standby",
-    "access",
-    "elastic",
-    "keys",
-    "cache",
-    "namespace",
-];
-pub(super) const CLUSTER: &[&str] = &[
-    "name",
-    "key_sets",
-    "hash_tags",
-    "initial_format",
-    "replicas",
-    "min_write_copies",
-    "engine",
-    "memory_budget",
-    "checkpoint_log",
-    "watch_history",
-    "heartbeat",
-    "lease",
-    "grace",
-    "suspect",
-    "queue",
-    "stop_after",
-    "replace_after",
-    "idle_after",
-    "scrub_interval",
-    "slow_request",
-    "script_executors",
-    "space_soft",
-    "space_high",
-    "space_hard",
-];
-const LIMITS: &[&str] = &["key_bytes_max", "value_bytes_max", "inline_bytes_max"];
-pub(super) const META: &[&str] =
-    &["listen", "advertise", "client_listen", "client_advertise", "state", "store", "zone"];
-const SERVER: &[&str] =
-    &["id", "workers", "advertise", "spawn", "state", "disk_capacity", "memory_capacity", "zone"];
-const CERTS: &[&str] = &["dir"];
-const METRICS: &[&str] = &["listen", "certificate", "key"];
-const NAMED: &[&str] = &["name"];
 
 /// Parses the TOML syntax.
 pub(super) fn document(source: ConfigSource<'_>) -> Result<Spanned<DeTable<'_>>, ConfigError> {
@@ -591,45 +540,4 @@ pub(super) fn check_names(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    //! Goal: docs/configuration.md documents exactly the accepted keys.
-    //! Method: compare its tables with the parser's key lists.
-
-    use super::super::access::GRANT;
-    use super::super::etcd::{ETCD, STANDBY};
-    use super::*;
-
-    const PAGE: &str = include_str!("../../docs/configuration.md");
-
-    #[test]
-    fn every_key_is_documented() {
-        let sections = [
-            ("[cluster]", CLUSTER),
-            ("[elastic]", crate::elastic::ELASTIC),
-            ("[[keys]]", crate::keys::KEYS),
-            ("[[cache]]", crate::caches::CACHE),
-            ("[[namespace]]", crate::namespaces::NAMESPACE),
-            ("[limits]", LIMITS),
-            ("[metrics]", METRICS),
-            ("[certs]", CERTS),
-            ("[meta]", META),
-            ("[etcd]", ETCD),
-            ("[[standby]]", STANDBY),
-            ("[[server]]", SERVER),
-            ("[[client]]", NAMED),
-            ("[access]", GRANT),
-            ("[[admin]]", NAMED),
-        ];
-        assert_eq!(sections.len(), ROOT.len());
-        assert_eq!(PAGE.matches("\n## ").count(), sections.len());
-        for (name, keys) in sections {
-            let (_, text) = PAGE.split_once(&format!("\n## `{name}`\n")).expect(name);
-            let text = text.split("\n## ").next().unwrap_or(text);
-            let rows = text.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
-            assert_eq!(rows.collect::<Vec<_>>(), keys, "{name}");
-        }
-    }
 }

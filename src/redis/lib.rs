@@ -45,6 +45,7 @@ mod script;
 mod server;
 mod state;
 
+pub use commands::command_names;
 pub use commands::hyperloglogs::hyperloglog_registers;
 pub use commands::missing_feature;
 pub use commands::scripts::limits::DEFAULT_SCRIPT_TIME;

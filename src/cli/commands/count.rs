@@ -12,6 +12,8 @@ use crate::parser::globals::GlobalOptions;
 use crate::parser::options::KeyPrefixArgs;
 
 /// Count all keys, or the keys with a prefix.
+///
+/// Counting all keys needs no scan. With a prefix, the keys are scanned.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]

@@ -23,8 +23,9 @@ use crate::parser::values;
 
 /// Print the value of one or more keys.
 ///
-/// The value of a single key is printed as raw bytes. With several keys or --prefix, each line
-/// has a key, a tab and a value. Exits with 1 if a named key does not exist.
+/// The value of a single key is printed as raw bytes, with a final newline only on a terminal. With
+/// several keys or --prefix, each line has a key, a tab and a value. Exits with 1 if a named key
+/// does not exist, and with 5 if it is a collection.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(override_usage = "tandem get [OPTIONS] <KEY>...\n       \

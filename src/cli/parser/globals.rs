@@ -72,7 +72,7 @@ pub struct Args {
     role: ProcessRole,
 
     /// ID of this server, or of this metaserver if there are several. The name of a StatefulSet's
-    /// pod, such as tandem-server-2, stands for its ordinal.
+    /// pod, such as tandem-server-2, stands for its ordinal, which must start at 1.
     #[arg(long, value_name = "N", env = "TANDEM_ID")]
     #[arg(value_parser = values::or_empty(values::id_or_pod_name), help_heading = DAEMON)]
     id: Option<MaybeEmpty<u16>>,

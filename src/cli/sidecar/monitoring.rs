@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tandem_protocol::message::CertificateValidity;
 use tandem_redis::{CommandLatencyObserver, RespCommandCounters, SharedSidecar};
-use tandem_server::metrics::{LatencyCounts, LatencyHistogram, MetricsSnapshot, MetricsSource};
+use tandem_server::metrics::{
+    LatencyCounts, LatencyHistogram, MetricsSnapshot, MetricsSource, catalog,
+};
 
 /// The latency histograms by command. Each thread has its own, because a histogram has one writer.
 #[derive(Clone, Default)]
@@ -57,57 +59,35 @@ async fn snapshot(source: &SidecarMetricsSource) -> MetricsSnapshot {
     let SidecarMetricsSource { sidecar, latencies, cluster, certificate } = source;
     let (clients, counters) = tokio::join!(sidecar.client_counts(), sidecar.counters());
     let mut metrics = MetricsSnapshot::new(cluster);
-    for (name, help, value) in [
-        ("sidecar_connections", "Open Redis connections", clients.connected),
-        ("sidecar_connections_max", "The connection limit", sidecar.options.clients_max),
-        (
-            "sidecar_unreachable_servers",
-            "Servers that this sidecar cannot reach",
-            sidecar.unreachable_workers().len(),
-        ),
-        ("sidecar_blocked_connections", "Connections in a blocking command", clients.blocked),
-        ("sidecar_subscribed_connections", "Connections with a subscription", clients.subscribers),
+    for (metric, value) in [
+        (catalog::SIDECAR_CONNECTIONS, clients.connected),
+        (catalog::SIDECAR_CONNECTIONS_MAX, sidecar.options.clients_max),
+        (catalog::SIDECAR_UNREACHABLE_SERVERS, sidecar.unreachable_workers().len()),
+        (catalog::SIDECAR_BLOCKED_CONNECTIONS, clients.blocked),
+        (catalog::SIDECAR_SUBSCRIBED_CONNECTIONS, clients.subscribers),
     ] {
-        metrics.gauge(name, help, value as f64);
+        metrics.gauge(metric, value as f64);
     }
-    for (name, help, value) in [
-        ("sidecar_accepted_connections", "Accepted connections", counters.connections),
-        (
-            "sidecar_rejected_connections",
-            "Connections above the limit",
-            counters.rejected_connections,
-        ),
-        ("sidecar_failed_handshakes", "Failed TLS handshakes", counters.failed_handshakes),
-        ("sidecar_received_bytes", "Bytes received from Redis clients", counters.input_bytes),
-        ("sidecar_sent_bytes", "Bytes sent to Redis clients", counters.output_bytes),
-        (
-            "sidecar_slow_commands",
-            "Commands at or above the SLOWLOG threshold",
-            counters.slow_commands,
-        ),
-        (
-            "sidecar_two_phase_commits",
-            "Transactions that write and span key sets",
-            counters.two_phase_commits,
-        ),
-        ("sidecar_keyspace_hits", "Reads of keys that exist", counters.hits),
-        ("sidecar_keyspace_misses", "Reads of keys that do not exist", counters.misses),
+    for (metric, value) in [
+        (catalog::SIDECAR_ACCEPTED_CONNECTIONS, counters.connections),
+        (catalog::SIDECAR_REJECTED_CONNECTIONS, counters.rejected_connections),
+        (catalog::SIDECAR_FAILED_HANDSHAKES, counters.failed_handshakes),
+        (catalog::SIDECAR_RECEIVED_BYTES, counters.input_bytes),
+        (catalog::SIDECAR_SENT_BYTES, counters.output_bytes),
+        (catalog::SIDECAR_SLOW_COMMANDS, counters.slow_commands),
+        (catalog::SIDECAR_TWO_PHASE_COMMITS, counters.two_phase_commits),
+        (catalog::SIDECAR_KEYSPACE_HITS, counters.hits),
+        (catalog::SIDECAR_KEYSPACE_MISSES, counters.misses),
     ] {
-        metrics.counter(name, help, value);
+        metrics.counter(metric, value);
     }
     if let Some(certificate) = certificate() {
-        let help = "Expiry time of a process's certificate, in seconds since the Unix epoch";
-        metrics.gauge("certificate_ends_seconds", help, certificate.ends as f64);
+        metrics.gauge(catalog::DEFAULT_USER_CERTIFICATE_ENDS_SECONDS, certificate.ends as f64);
     }
-    let calls = |it: RespCommandCounters| (vec![("command", it.name.to_owned())], it.calls);
-    metrics.counters(
-        "sidecar_commands",
-        "Completed commands",
-        counters.by_command().into_iter().map(calls),
-    );
-    let errors = counters.errors.into_iter().map(|(code, count)| (vec![("code", code)], count));
-    metrics.counters("sidecar_errors", "Error replies, by their first word", errors);
-    let help = "Time from parsing a command to its reply";
-    metrics.histograms("sidecar_command_seconds", help, "command", latencies.counts());
+    let calls = |it: RespCommandCounters| ([it.name], it.calls);
+    metrics.counters(catalog::SIDECAR_COMMANDS, counters.by_command().into_iter().map(calls));
+    let errors = counters.errors.into_iter().map(|(code, count)| ([code], count));
+    metrics.counters(catalog::SIDECAR_ERRORS, errors);
+    metrics.histograms(catalog::SIDECAR_COMMAND_SECONDS, latencies.counts());
     metrics
 }

@@ -10,8 +10,8 @@ use tandem_protocol::identity::IdentityRole;
 use super::certificates::{CertificateDirectory, CertificateHolder};
 use super::{ClusterLocation, CredentialSource, endpoints};
 use crate::error::ConfigSource;
-use crate::etcd::STANDBY;
-use crate::parse::{self, CLUSTER, META, ROOT};
+use crate::parse;
+use crate::schema::{CLUSTER, META, ROOT, STANDBY};
 use crate::section::TomlSection;
 use crate::{Address, ClusterConfig, ConfigError, CredentialFiles, read_text};
 

@@ -69,7 +69,7 @@ use subcommands::Subcommands;
 
 pub use flags::CommandFlag;
 pub use help::help;
-pub use table::{COMMANDS, category_of};
+pub use table::{COMMANDS, category_of, command_names};
 pub use unsupported::{advice, missing_feature};
 
 /// A parsed command, or the error reply.

@@ -100,6 +100,11 @@ pub fn category_of(command: &CommandSpec) -> Option<&'static str> {
     group.map(|(category, _)| *category)
 }
 
+/// The name and `category_of` of every command, in alphabetical order.
+pub fn command_names() -> impl Iterator<Item = (&'static str, Option<&'static str>)> {
+    COMMANDS.iter().map(|command| (command.name, category_of(command)))
+}
+
 /// All supported commands, sorted by name.
 pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
     let groups = GROUPS.iter().map(|(_, commands)| *commands);

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tandem_protocol::identity::{Identity, IdentityRole};
 
-use crate::metrics::{MetricsSnapshot, add_unshared};
+use crate::metrics::{MetricsSnapshot, add_unshared, catalog};
 use crate::mutex::lock;
 
 /// The number of names that have their own time series.
@@ -96,16 +96,16 @@ pub fn add_metrics<'a>(
     workers: impl Iterator<Item = &'a ClientUsage> + Clone,
 ) {
     let labels = lock(&labels.0).clone();
-    let mut add = |name, help, counter: fn(&ClientCounters) -> &AtomicU64| {
+    let mut add = |metric, counter: fn(&ClientCounters) -> &AtomicU64| {
         let rows = labels.iter().enumerate().map(|(slot, label)| {
             let sum = workers.clone().map(|it| counter(&it.0[slot]).load(Relaxed)).sum();
-            (vec![("client", label.clone())], sum)
+            ([label], sum)
         });
-        sheet.counters(name, help, rows);
+        sheet.counters(metric, rows);
     };
-    add("client_requests", "Requests by the client's certificate name", |it| &it.requests);
-    add("client_received_bytes", "Bytes of keys and values in requests", |it| &it.received_bytes);
-    add("client_sent_bytes", "Bytes of keys and values in responses", |it| &it.sent_bytes);
+    add(catalog::CLIENT_REQUESTS, |it| &it.requests);
+    add(catalog::CLIENT_RECEIVED_BYTES, |it| &it.received_bytes);
+    add(catalog::CLIENT_SENT_BYTES, |it| &it.sent_bytes);
 }
 
 #[cfg(test)]

@@ -24,7 +24,9 @@ use super::context::ServerContext;
 use super::thread::WorkerDriver;
 use super::transaction_stats;
 use super::warmup::{self, Warmup};
-use crate::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource, add_unshared as add};
+use crate::metrics::{
+    LatencyHistogram, MetricsSnapshot, MetricsSource, add_unshared as add, catalog,
+};
 
 /// The interval at which a worker updates its gauges.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -186,88 +188,57 @@ impl ServerMetrics {
 impl MetricsSource for ServerMetrics {
     async fn snapshot(&self) -> MetricsSnapshot {
         let mut sheet = MetricsSnapshot::new(&self.0.cluster_name);
-        let rows = |names: &[&'static str], label, of: &dyn Fn(usize) -> u64| {
-            let row =
-                |(index, name): (usize, &&str)| (vec![(label, (*name).to_owned())], of(index));
-            names.iter().enumerate().map(row).collect::<Vec<_>>()
+        let rows = |names: &[&'static str], of: &dyn Fn(usize) -> u64| {
+            Vec::from_iter(names.iter().enumerate().map(|(index, name)| ([*name], of(index))))
         };
-        let requests =
-            rows(&Command::NAMES, "operation", &|kind| self.sum(|it| &it.requests[kind]));
-        sheet.counters("requests", "Client requests by operation", requests);
-        let answers = rows(&Reply::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
-        sheet.counters("answers", "Responses to clients by outcome", answers);
-        let scripts =
-            rows(&ScriptResult::NAMES, "result", &|kind| self.sum(|it| &it.scripts[kind]));
-        sheet.counters("scripts", "Requests to run scripts next to a primary, by result", scripts);
-        sheet.counter(
-            "script_exchanges",
-            "Messages from script executors",
-            self.sum(|it| &it.script_exchanges),
-        );
-        sheet.counter(
-            "script_mispredictions",
-            "Scripts that ran again because a result was not as their executor had assumed",
-            self.sum(|it| &it.script_mispredictions),
-        );
-        let slow =
-            rows(&Command::NAMES, "operation", &|kind| self.sum(|it| &it.slow_requests[kind]));
-        sheet.counters("slow_requests", "Requests that took at least `slow_request`", slow);
+        let requests = rows(&Command::NAMES, &|kind| self.sum(|it| &it.requests[kind]));
+        sheet.counters(catalog::REQUESTS, requests);
+        let answers = rows(&Reply::NAMES, &|kind| self.sum(|it| &it.answers[kind]));
+        sheet.counters(catalog::ANSWERS, answers);
+        let scripts = rows(&ScriptResult::NAMES, &|kind| self.sum(|it| &it.scripts[kind]));
+        sheet.counters(catalog::SCRIPTS, scripts);
+        sheet.counter(catalog::SCRIPT_EXCHANGES, self.sum(|it| &it.script_exchanges));
+        sheet.counter(catalog::SCRIPT_MISPREDICTIONS, self.sum(|it| &it.script_mispredictions));
+        let slow = rows(&Command::NAMES, &|kind| self.sum(|it| &it.slow_requests[kind]));
+        sheet.counters(catalog::SLOW_REQUESTS, slow);
         let workers = || self.0.metrics.iter();
-        let help = "Server-side request latency, excluding long polls";
         let latencies = |kind: usize| workers().map(|it| it.latencies[kind].counts()).sum();
         let by_operation = Command::NAMES.into_iter().zip((0..).map(latencies));
-        sheet.histograms("request_seconds", help, "operation", by_operation);
-        let help = "Disk commit latency, from the first write of a batch until the batch is \
-            durable";
+        sheet.histograms(catalog::REQUEST_SECONDS, by_operation);
         let syncs = workers().map(|it| it.syncs.counts()).sum();
-        sheet.histograms("sync_seconds", help, "of", [("log", syncs)]);
-        let help = "Size of the writes that wait for the next checkpoint";
-        sheet.gauge("checkpoint_backlog_bytes", help, self.sum(|it| &it.checkpoint_backlog) as f64);
-        let help = "Workers that delay writes because their checkpoints are falling behind";
-        sheet.gauge("throttling_workers", help, self.sum(|it| &it.is_throttling) as f64);
+        sheet.histograms(catalog::SYNC_SECONDS, [("log", syncs)]);
+        sheet
+            .gauge(catalog::CHECKPOINT_BACKLOG_BYTES, self.sum(|it| &it.checkpoint_backlog) as f64);
+        sheet.gauge(catalog::THROTTLING_WORKERS, self.sum(|it| &it.is_throttling) as f64);
         client_usage::add_metrics(&mut sheet, &self.0.client_labels, workers().map(|it| &it.usage));
-        let help = "Watch requests that wait for a change, one for each watch and key set";
-        sheet.gauge("watches", help, self.sum(|it| &it.watches) as f64);
+        sheet.gauge(catalog::WATCHES, self.sum(|it| &it.watches) as f64);
         let sent = [
-            (vec![("for", "replication".to_owned())], self.sum(|it| &it.replicated)),
-            (vec![("for", "copies".to_owned())], self.sum(|it| &it.copied)),
+            (["replication"], self.sum(|it| &it.replicated)),
+            (["copies"], self.sum(|it| &it.copied)),
         ];
-        sheet.counters("peer_sent_bytes", "Bytes sent to other servers", sent);
+        sheet.counters(catalog::PEER_SENT_BYTES, sent);
         let roles = [
             ("primary", self.sum(|it| &it.primaries)),
             ("secondary", self.sum(|it| &it.secondaries)),
             ("learner", self.sum(|it| &it.learners)),
         ];
-        let roles = roles.map(|(role, count)| (vec![("role", role.to_owned())], count as f64));
-        sheet.gauges("replicas", "Replicas on this server, by role", roles);
+        let roles = roles.map(|(role, count)| ([role], count as f64));
+        sheet.gauges(catalog::REPLICAS, roles);
         let open = self.sum(|it| &it.open) as f64;
-        sheet.gauge("replicas_open", "Key sets that this server is serving as primary", open);
+        sheet.gauge(catalog::REPLICAS_OPEN, open);
         let pauses = self.sum(|it| &it.pauses);
-        sheet.counter(
-            "lease_pauses",
-            "Times that a key set paused because a lease expired",
-            pauses,
-        );
+        sheet.counter(catalog::LEASE_PAUSES, pauses);
         transaction_stats::add_metrics(&mut sheet, self.0.metrics.iter().map(|it| &**it));
         let clients = self.sum(|it| &it.clients) as f64;
-        sheet.gauge("clients", "Open client connections", clients);
+        sheet.gauge(catalog::CLIENTS, clients);
         let up = self.0.metrics[0].has_metaserver.load(Relaxed) as f64;
-        sheet.gauge("metaserver_connected", "1 if the server is connected to the metaserver", up);
+        sheet.gauge(catalog::METASERVER_CONNECTED, up);
         let space = &self.0.metrics[0];
-        sheet.gauge(
-            "space_used_bytes",
-            "Bytes used of the server's fullest resource",
-            space.used.load(Relaxed) as f64,
-        );
+        sheet.gauge(catalog::SPACE_USED_BYTES, space.used.load(Relaxed) as f64);
         let capacity = space.capacity.load(Relaxed) as f64;
-        sheet.gauge(
-            "space_capacity_bytes",
-            "Capacity of the server's fullest resource, in bytes",
-            capacity,
-        );
+        sheet.gauge(catalog::SPACE_CAPACITY_BYTES, capacity);
         let ends = self.0.credentials.current().facts().ends;
-        let help = "Expiry time of this process's certificate, in seconds since the Unix epoch";
-        sheet.gauge("certificate_ends_seconds", help, ends as f64);
+        sheet.gauge(catalog::SERVER_CERTIFICATE_ENDS_SECONDS, ends as f64);
         sheet
     }
 

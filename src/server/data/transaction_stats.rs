@@ -10,7 +10,7 @@ use tandem_replication::worker::Worker;
 
 use super::metrics::WorkerMetrics;
 use super::thread::WorkerDriver;
-use crate::metrics::MetricsSnapshot;
+use crate::metrics::{MetricsSnapshot, catalog};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -78,22 +78,18 @@ pub fn add_metrics<'a>(
     let (reports, evicted): (Vec<TransactionReport>, Vec<u64>) =
         workers.map(|it| (it.transactions().clone(), it.evicted_keys.load(Relaxed))).unzip();
     let sum: TransactionReport = reports.iter().sum();
-    sheet.counter("lock_waits", "Requests that waited for a transaction's lock", sum.lock_waits);
-    sheet.gauge("lock_waiters", "Requests that are waiting for a key", sum.lock_waiters as f64);
-    sheet.counter("transaction_commits", "Committed cross-shard transactions", sum.commits);
+    sheet.counter(catalog::LOCK_WAITS, sum.lock_waits);
+    sheet.gauge(catalog::LOCK_WAITERS, sum.lock_waiters as f64);
+    sheet.counter(catalog::TRANSACTION_COMMITS, sum.commits);
     let aborts = [("conflict", sum.conflict_aborts), ("recovery", sum.recovery_aborts)];
-    let aborts = aborts.map(|(cause, count)| (vec![("cause", cause.to_owned())], count));
-    sheet.counters("transaction_aborts", "Aborted attempts of cross-shard transactions", aborts);
-    let help = "Write intents of transactions that are not resolved yet";
-    sheet.gauge("transaction_intents", help, sum.intents as f64);
-    let help = "Records of committed transactions that are not deleted yet";
-    sheet.gauge("transaction_records", help, sum.records as f64);
+    let aborts = aborts.map(|(cause, count)| ([cause], count));
+    sheet.counters(catalog::TRANSACTION_ABORTS, aborts);
+    sheet.gauge(catalog::TRANSACTION_INTENTS, sum.intents as f64);
+    sheet.gauge(catalog::TRANSACTION_RECORDS, sum.records as f64);
     let blocked = sum.blocked.iter();
-    let blocked = blocked.map(|(set, count)| (vec![("key_set", set.0.to_string())], *count as f64));
-    let help =
-        "Write intents that keep their locks because this key set does not report an outcome";
-    sheet.gauges("transaction_intents_blocked", help, blocked);
-    sheet.gauge("leases", "Leases and locks, including waiting ones", sum.leases as f64);
-    sheet.counter("expired_keys", "Keys deleted because their TTL ran out", sum.expired_keys);
-    sheet.counter("evicted_keys", "Keys of caches deleted to free space", evicted.iter().sum());
+    let blocked = blocked.map(|(set, count)| ([set.0], *count as f64));
+    sheet.gauges(catalog::TRANSACTION_INTENTS_BLOCKED, blocked);
+    sheet.gauge(catalog::LEASES, sum.leases as f64);
+    sheet.counter(catalog::EXPIRED_KEYS, sum.expired_keys);
+    sheet.counter(catalog::EVICTED_KEYS, evicted.iter().sum());
 }

@@ -11,6 +11,7 @@
 //! | `/`, `/console/*`, `/console.json` | metaserver: the console, its files and its data |
 //! | `/events` | metaserver: the status, as server-sent events |
 
+pub mod catalog;
 mod connections;
 mod events;
 mod histogram;
@@ -48,7 +49,7 @@ use crate::https::{ReloadingTlsAcceptor, TlsIdentity};
 
 pub(crate) use histogram::add_unshared;
 pub use histogram::{LatencyCounts, LatencyHistogram};
-pub use snapshot::{MetricLabelPairs, MetricsSnapshot};
+pub use snapshot::MetricsSnapshot;
 
 /// The maximum number of open event streams. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use tandem_os::clock;
 
-use super::MetricsSnapshot;
+use super::{MetricsSnapshot, catalog};
 use crate::process::open_files;
 
 /// `USER_HZ`, the unit of the times in `/proc`.
@@ -24,28 +24,23 @@ pub fn add_metrics(sheet: &mut MetricsSnapshot) {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let seconds = |field| Some(stat_field(&stat, field)? / TICKS_PER_SECOND);
     if let Some((user, system)) = seconds(USER_TIME).zip(seconds(SYSTEM_TIME)) {
-        let help = "User and system CPU time, in seconds";
-        sheet.standard_counter("process_cpu_seconds", help, user + system);
+        sheet.fractional_counter(catalog::PROCESS_CPU_SECONDS, user + system);
     }
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bytes = |name| Some(status_field(&status, name)? * 1_024.0);
     let boot = BOOT_SECONDS.get_or_init(|| clock::wall_ahead_ms() as f64 / 1e3);
     let start = seconds(START_TIME).map(|it| boot + it);
     let open = fs::read_dir("/proc/self/fd").ok().map(|it| it.count() as f64);
-    for (name, help, value) in [
-        ("process_resident_memory_bytes", "Resident memory, in bytes", bytes("VmRSS:")),
-        (
-            "process_anonymous_memory_bytes",
-            "Resident memory without mapped files, in bytes",
-            bytes("RssAnon:"),
-        ),
-        ("process_virtual_memory_bytes", "Virtual memory, in bytes", bytes("VmSize:")),
-        ("process_start_time_seconds", "Start time, in seconds since the Unix epoch", start),
-        ("process_open_fds", "Open file descriptors", open),
-        ("process_max_fds", "The limit on file descriptors", Some(open_files::allowed() as f64)),
+    for (metric, value) in [
+        (catalog::PROCESS_RESIDENT_MEMORY_BYTES, bytes("VmRSS:")),
+        (catalog::PROCESS_ANONYMOUS_MEMORY_BYTES, bytes("RssAnon:")),
+        (catalog::PROCESS_VIRTUAL_MEMORY_BYTES, bytes("VmSize:")),
+        (catalog::PROCESS_START_TIME_SECONDS, start),
+        (catalog::PROCESS_OPEN_FDS, open),
+        (catalog::PROCESS_MAX_FDS, Some(open_files::allowed() as f64)),
     ] {
         if let Some(value) = value {
-            sheet.standard_gauge(name, help, value);
+            sheet.gauge(metric, value);
         }
     }
 }

@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::{Metric, Registry};
 
-use super::released::WITHOUT_CLUSTER_LABEL;
+use super::catalog::{self, MetricDefinition};
 use super::{LatencyCounts, process_usage};
 
 /// The text format of a scrape.
@@ -51,9 +51,9 @@ impl MetricsTextFormat {
 }
 
 /// The labels of one time series.
-pub type MetricLabelPairs = Vec<(&'static str, String)>;
+type MetricLabelPairs = Vec<(&'static str, String)>;
 
-/// The metrics of one scrape. Every name except the standard ones gets the prefix `tandem_`.
+/// The metrics of one scrape.
 pub struct MetricsSnapshot {
     registry: Registry,
     cluster: String,
@@ -61,7 +61,7 @@ pub struct MetricsSnapshot {
 
 /// Readings of histograms under one metric name.
 #[derive(Debug)]
-struct LabeledHistograms(Vec<([(&'static str, &'static str); 1], LatencyCounts)>);
+struct LabeledHistograms(Vec<(MetricLabelPairs, LatencyCounts)>);
 
 impl EncodeMetric for LabeledHistograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
@@ -77,8 +77,9 @@ impl EncodeMetric for LabeledHistograms {
     }
 }
 
-fn prefixed(name: &str) -> String {
-    format!("tandem_{name}")
+/// Pairs the labels of `metric` with the values of one time series.
+fn label_pairs(metric: MetricDefinition, values: &[impl ToString]) -> MetricLabelPairs {
+    metric.labels.iter().copied().zip(values.iter().map(ToString::to_string)).collect()
 }
 
 impl MetricsSnapshot {
@@ -87,78 +88,69 @@ impl MetricsSnapshot {
     #[must_use]
     pub fn new(cluster: &str) -> MetricsSnapshot {
         let mut sheet = MetricsSnapshot { registry: Registry::default(), cluster: cluster.into() };
-        sheet.gauge("cluster_info", "The cluster of this process, as a label", 1.0);
-        let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
-        let help = "Build information, with the Tandem version as a label";
-        sheet.gauges("build_info", help, [(version, 1.0)]);
+        sheet.gauge(catalog::CLUSTER_INFO, 1.0);
+        sheet.gauges(catalog::BUILD_INFO, [([env!("CARGO_PKG_VERSION")], 1.0)]);
         process_usage::add_metrics(&mut sheet);
         sheet
     }
 
-    /// Adds a gauge without labels.
-    pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
-        self.standard_gauge(&prefixed(name), help, value);
+    pub fn gauge(&mut self, metric: catalog::Gauge<0>, value: f64) {
+        self.register(metric.0, ConstGauge::new(value));
     }
 
-    pub fn gauges(
+    /// Adds one time series for each row, which starts with the values of the metric's labels.
+    pub fn gauges<const LABELS: usize>(
         &mut self,
-        name: &str,
-        help: &str,
-        rows: impl IntoIterator<Item = (MetricLabelPairs, f64)>,
+        metric: catalog::Gauge<LABELS>,
+        rows: impl IntoIterator<Item = ([impl ToString; LABELS], f64)>,
     ) {
         let family = Family::<MetricLabelPairs, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in rows {
-            family.get_or_create(&labels).set(value);
+            family.get_or_create(&label_pairs(metric.0, &labels)).set(value);
         }
-        self.register(&prefixed(name), help, family);
+        self.register(metric.0, family);
     }
 
-    /// Adds a counter without labels. Its name gets the suffix `_total`.
-    pub fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.register(&prefixed(name), help, ConstCounter::new(value));
+    pub fn counter(&mut self, metric: catalog::Counter<0>, value: u64) {
+        self.register(metric.0, ConstCounter::new(value));
     }
 
-    pub fn counters(
+    pub(super) fn fractional_counter(&mut self, metric: catalog::Counter<0>, value: f64) {
+        self.register(metric.0, ConstCounter::new(value));
+    }
+
+    /// Like `gauges`.
+    pub fn counters<const LABELS: usize>(
         &mut self,
-        name: &str,
-        help: &str,
-        rows: impl IntoIterator<Item = (MetricLabelPairs, u64)>,
+        metric: catalog::Counter<LABELS>,
+        rows: impl IntoIterator<Item = ([impl ToString; LABELS], u64)>,
     ) {
         let family = Family::<MetricLabelPairs, Counter>::default();
         for (labels, value) in rows {
-            family.get_or_create(&labels).inc_by(value);
+            family.get_or_create(&label_pairs(metric.0, &labels)).inc_by(value);
         }
-        self.register(&prefixed(name), help, family);
+        self.register(metric.0, family);
     }
 
-    /// Adds one histogram for each value of `label`.
+    /// Adds one histogram for each value of the metric's label.
     pub fn histograms(
         &mut self,
-        name: &str,
-        help: &str,
-        label: &'static str,
+        metric: catalog::Histogram<1>,
         rows: impl IntoIterator<Item = (&'static str, LatencyCounts)>,
     ) {
-        let rows = rows.into_iter().map(|(value, counts)| ([(label, value)], counts));
-        self.register(&prefixed(name), help, LabeledHistograms(rows.collect()));
+        let rows =
+            rows.into_iter().map(|(value, counts)| (label_pairs(metric.0, &[value]), counts));
+        self.register(metric.0, LabeledHistograms(rows.collect()));
     }
 
-    /// Adds a gauge whose name gets no prefix.
-    pub(super) fn standard_gauge(&mut self, name: &str, help: &str, value: f64) {
-        self.register(name, help, ConstGauge::new(value));
-    }
-
-    /// Adds a counter whose name gets no prefix.
-    pub(super) fn standard_counter(&mut self, name: &str, help: &str, value: f64) {
-        self.register(name, help, ConstCounter::new(value));
-    }
-
-    fn register(&mut self, name: &str, help: &str, metric: impl Metric) {
-        if WITHOUT_CLUSTER_LABEL.contains(&name) {
-            return self.registry.register(name, help, metric);
+    fn register(&mut self, definition: MetricDefinition, values: impl Metric) {
+        // The registry appends a full stop.
+        let help = definition.help.trim_end_matches('.');
+        if !definition.has_cluster_label() {
+            return self.registry.register(definition.name, help, values);
         }
         let label = ("cluster".into(), self.cluster.clone().into());
-        self.registry.sub_registry_with_label(label).register(name, help, metric);
+        self.registry.sub_registry_with_label(label).register(definition.name, help, values);
     }
 
     #[must_use]
@@ -186,15 +178,16 @@ mod tests {
     #[test]
     fn metrics_are_encoded_as_prometheus_expects() {
         let mut sheet = MetricsSnapshot::new("shop");
-        sheet.counters("requests", "Requests", [(vec![("operation", "get".to_owned())], 7)]);
-        sheet.gauge("clients", "Clients", 3.0);
+        sheet.counters(catalog::REQUESTS, [(["get"], 7)]);
+        sheet.gauge(catalog::CLIENTS, 3.0);
         let waits = LatencyHistogram::default();
         waits.record(Span::from_millis(1));
-        sheet.histograms("request_seconds", "Waits", "operation", [("get", waits.counts())]);
+        sheet.histograms(catalog::REQUEST_SECONDS, [("get", waits.counts())]);
         let text = sheet.text(MetricsTextFormat::OpenMetrics);
         for line in [
             "# TYPE tandem_requests counter",
             "tandem_requests_total{operation=\"get\"} 7",
+            "# HELP tandem_clients Open client connections.",
             "tandem_clients 3.0",
             "tandem_cluster_info{cluster=\"shop\"} 1.0",
             "tandem_request_seconds_count{operation=\"get\"} 1",

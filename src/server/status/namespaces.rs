@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tandem_protocol::message::NamespaceStatus;
 
-use crate::metrics::MetricsSnapshot;
+use crate::metrics::{MetricsSnapshot, catalog};
 
 #[must_use]
 pub fn json(namespace: &NamespaceStatus) -> Value {
@@ -31,26 +31,18 @@ pub fn json(namespace: &NamespaceStatus) -> Value {
 }
 
 pub(crate) fn add_metrics(sheet: &mut MetricsSnapshot, namespaces: &[NamespaceStatus]) {
-    let mut gauge = |name: &str, help: &str, value: fn(&NamespaceStatus) -> Option<u64>| {
-        let row = |it: &NamespaceStatus| Some((vec![("name", it.name.clone())], value(it)? as f64));
-        sheet.gauges(name, help, namespaces.iter().filter_map(row));
+    let mut gauge = |metric, value: fn(&NamespaceStatus) -> Option<u64>| {
+        let rows = namespaces.iter().filter_map(|it| Some(([&it.name], value(it)? as f64)));
+        sheet.gauges(metric, rows);
     };
-    gauge("namespace_bytes", "Bytes of a namespace's keys and values", |it| Some(it.size.bytes));
-    gauge("namespace_cache_bytes", "The part in cache databases", |it| Some(it.size.cache_bytes));
-    gauge("namespace_size_bytes", "The limit on a namespace's bytes", |it| it.options.bytes_max);
-    gauge("namespace_evicted_keys", "Keys that the running servers have evicted", |it| {
-        Some(it.size.removed.evicted)
-    });
-    gauge("namespace_connections", "Redis connections to a namespace", |it| {
-        Some(it.activity.connections)
-    });
-    gauge("namespace_commands_per_second", "Redis commands of a namespace", |it| {
-        Some(it.activity.commands_per_second)
-    });
-    gauge("namespace_errors_per_minute", "Error replies of a namespace", |it| {
-        Some(it.activity.errors_per_minute)
-    });
-    gauge("namespace_slow_commands_per_minute", "New entries of a namespace's slow logs", |it| {
+    gauge(catalog::NAMESPACE_BYTES, |it| Some(it.size.bytes));
+    gauge(catalog::NAMESPACE_CACHE_BYTES, |it| Some(it.size.cache_bytes));
+    gauge(catalog::NAMESPACE_SIZE_BYTES, |it| it.options.bytes_max);
+    gauge(catalog::NAMESPACE_EVICTED_KEYS, |it| Some(it.size.removed.evicted));
+    gauge(catalog::NAMESPACE_CONNECTIONS, |it| Some(it.activity.connections));
+    gauge(catalog::NAMESPACE_COMMANDS_PER_SECOND, |it| Some(it.activity.commands_per_second));
+    gauge(catalog::NAMESPACE_ERRORS_PER_MINUTE, |it| Some(it.activity.errors_per_minute));
+    gauge(catalog::NAMESPACE_SLOW_COMMANDS_PER_MINUTE, |it| {
         Some(it.activity.slow_commands_per_minute)
     });
 }

@@ -34,12 +34,33 @@ pub fn http(port: u16, method: &str, path: &str) -> Result<(u16, String), String
 
 const MANUAL: &str = include_str!("../../../docs/metrics.md");
 
+/// A metric as the manual lists it.
+struct DocumentedMetric {
+    name: &'static str,
+    labels: Vec<&'static str>,
+    kind: &'static str,
+    /// Marked as released without the label `cluster`.
+    is_marked: bool,
+}
+
+/// The manual's entries for a metric, or for the histogram to which the series `name` belongs. A
+/// metric has an entry for each kind of process that exports it.
+fn documented(name: &str) -> impl Iterator<Item = DocumentedMetric> {
+    let histogram = ["_bucket", "_count", "_sum"].iter().find_map(|it| name.strip_suffix(it));
+    let entries = MANUAL.lines().filter_map(|line| {
+        let (series, rest) = line.strip_prefix("- `")?.split_once('`')?;
+        let (mark, kind) = rest.split_once("): ")?.0.split_once(" (")?;
+        let mut words = series.split_terminator(['{', ',', '}']);
+        let name = words.next()?;
+        Some(DocumentedMetric { name, labels: words.collect(), kind, is_marked: mark == "†" })
+    });
+    entries.filter(move |it| it.name == name || Some(it.name) == histogram)
+}
+
 /// The text of a series, with the label `cluster` unless the manual marks the metric as released.
 fn labelled(series: &str) -> String {
     let (name, labels) = series.split_once('{').unwrap_or((series, ""));
-    let is_marked = |name: &str| MANUAL.contains(&format!("| `{name}` † |"));
-    let histogram = ["_bucket", "_count", "_sum"].iter().find_map(|it| name.strip_suffix(it));
-    if is_marked(name) || histogram.is_some_and(is_marked) {
+    if documented(name).any(|it| it.is_marked) {
         series.to_owned()
     } else if labels.is_empty() {
         format!("{name}{{cluster=\"local\"}}")
@@ -65,16 +86,19 @@ pub fn until_metric(port: u16, name: &str, expected: f64) {
     });
 }
 
-/// Checks that every metric of a process is in the manual, and has the label `cluster` if the
-/// manual says so.
+/// Checks that every metric of a process is in the manual with its type and labels, and has the
+/// label `cluster` if the manual says so.
 pub fn assert_documented(port: u16) {
     let (_, metrics) = http(port, "GET", "/metrics").expect("a response");
-    let manual = MANUAL.replace(" †", "");
     for line in metrics.lines() {
         if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|it| it.split_once(' ')) {
-            assert!(manual.contains(&format!("| `{name}` | {kind} |")), "{name} is not documented");
+            let is_listed = documented(name).any(|it| it.name == name && it.kind == kind);
+            assert!(is_listed, "{name} is not documented");
         } else if let Some(name) = line.split(['{', ' ']).next().filter(|it| *it != "#") {
             assert_eq!(line.contains("{cluster=\"local\""), labelled(name) != name, "{line}");
+            let labels = line.split(['{', ',']).filter_map(|it| Some(it.split_once("=\"")?.0));
+            let labels = Vec::from_iter(labels.filter(|it| !["cluster", "le"].contains(it)));
+            assert!(documented(name).any(|it| it.labels == labels), "other labels in {line}");
         }
     }
 }

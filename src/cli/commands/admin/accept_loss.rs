@@ -12,7 +12,8 @@ use crate::metaserver;
 
 /// Clear the warning about lost writes; changes no data.
 ///
-/// When a key set has lost acknowledged writes, `status` reports the loss until you accept it.
+/// When a key set has lost acknowledged writes, `status` reports the loss until you accept it. This
+/// cannot be undone.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]

@@ -49,6 +49,8 @@ enum ListSubcommand {
         front: bool,
     },
     /// Remove and print the first element.
+    ///
+    /// Exits with 1 if the list is empty.
     Pop {
         /// Key of the list.
         key: OsString,

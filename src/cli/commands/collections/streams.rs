@@ -30,7 +30,7 @@ enum StreamSubcommand {
     Get {
         /// Key of the stream.
         key: OsString,
-        /// Start after this ID [default: the start of the stream]
+        /// Start after this ID, where 5 means 5-0 [default: the start of the stream]
         #[arg(long, value_name = "ID", value_parser = id)]
         after: Option<StreamId>,
         /// Print at most N entries [default: no limit]

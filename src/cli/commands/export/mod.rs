@@ -57,6 +57,7 @@ Offline export:
   As a last resort, keys can be read from the state directory of a stopped
   server, without a cluster. If the disk is failing, copy the directory first.
   If several servers have the same key, use the highest revision.
+  Export each namespace with --namespace, to import it into a new one.
 
   tandem --role server export --state /var/lib/tandem/server-1";
 

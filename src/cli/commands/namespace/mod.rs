@@ -16,7 +16,8 @@ use crate::command::CommandEntry;
 /// Create and manage namespaces.
 ///
 /// A namespace is a complete Redis server to its application: it has its own databases, channels,
-/// scripts, password and size. Every sidecar serves every namespace.
+/// scripts, password and size. Every sidecar serves every namespace. These commands need an admin
+/// certificate.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {}

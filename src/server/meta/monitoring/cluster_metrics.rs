@@ -20,7 +20,7 @@ use crate::meta::clients::{MetaStatusSources, PendingClusterRequest};
 use crate::meta::monitoring::console::ConsoleSource;
 use crate::meta::monitoring::integrity;
 use crate::meta::settings::quotas::QuotaMetrics;
-use crate::metrics::{MetricsSnapshot, MetricsSource};
+use crate::metrics::{MetricsSnapshot, MetricsSource, catalog};
 use crate::status::{DeploymentRisk, ToleratedFailures};
 use crate::{safety, status};
 
@@ -63,36 +63,26 @@ impl ClusterMetrics {
     }
 }
 
-fn label(name: &'static str, value: impl ToString) -> Vec<(&'static str, String)> {
-    vec![(name, value.to_string())]
-}
-
 fn add_causes(sheet: &mut MetricsSnapshot, causes: &CausesReport) {
-    sheet.counter(
-        "recoveries",
-        "Recoveries from server failures, excluding planned work",
-        causes.failures,
-    );
+    sheet.counter(catalog::RECOVERIES, causes.failures);
     let total = |cause| causes.planned_totals.get(&cause).copied().unwrap_or(0);
-    let totals = PlannedCause::ALL.map(|it| (label("cause", it.name()), total(it)));
-    sheet.counters("planned_work", "Batches of planned work started", totals);
+    let totals = PlannedCause::ALL.map(|it| ([it.name()], total(it)));
+    sheet.counters(catalog::PLANNED_WORK, totals);
     let open = |cause| causes.planned.iter().filter(|it| it.cause == cause && !it.is_done).count();
-    let open = PlannedCause::ALL.map(|it| (label("cause", it.name()), open(it) as f64));
-    sheet.gauges("planned_work_in_progress", "Servers with planned work in progress", open);
-    let help = "Servers that stopped gracefully and have not returned";
-    sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
+    let open = PlannedCause::ALL.map(|it| ([it.name()], open(it) as f64));
+    sheet.gauges(catalog::PLANNED_WORK_IN_PROGRESS, open);
+    sheet.gauge(catalog::SERVERS_STOPPED, causes.stopped.len() as f64);
 }
 
 fn add_tolerance(sheet: &mut MetricsSnapshot, overview: &Overview) {
     let Some(ToleratedFailures { hosts, zones }) = ToleratedFailures::of(overview) else { return };
     let counts = [("host", Some(hosts)), ("zone", zones)].into_iter();
-    let counts = counts.filter_map(|(name, count)| Some((label("domain", name), count? as f64)));
-    let help = "Hosts or zones that can fail now without an outage";
-    sheet.gauges("tolerated_failures", help, counts);
+    let counts = counts.filter_map(|(name, count)| Some(([name], count? as f64)));
+    sheet.gauges(catalog::TOLERATED_FAILURES, counts);
     let found = DeploymentRisk::find(overview);
     let applies = |name| f64::from(found.iter().any(|risk| risk.name == name));
-    let risks = DeploymentRisk::NAMES.map(|name| (label("risk", name), applies(name)));
-    sheet.gauges("risk", "1 if the deployment has this weakness", risks);
+    let risks = DeploymentRisk::NAMES.map(|name| ([name], applies(name)));
+    sheet.gauges(catalog::RISK, risks);
 }
 
 fn add_clock_skews(sheet: &mut MetricsSnapshot, overview: &Overview) {
@@ -101,10 +91,9 @@ fn add_clock_skews(sheet: &mut MetricsSnapshot, overview: &Overview) {
             ClockOwner::Server(server) => format!("server-{}", server.0),
             ClockOwner::ActiveMetaserver => "metaserver".to_owned(),
         };
-        (label("process", process), skew.ahead_ms as f64 / 1e3)
+        ([process], skew.ahead_ms as f64 / 1e3)
     });
-    let help = "How far a process's wall clock is ahead of the cluster's median";
-    sheet.gauges("clock_skew_seconds", help, skews);
+    sheet.gauges(catalog::CLOCK_SKEW_SECONDS, skews);
 }
 
 /// Adds the size of each server's replicas.
@@ -118,10 +107,10 @@ fn add_server_sizes(sheet: &mut MetricsSnapshot, overview: &Overview) {
             sums.entry(member.server).and_modify(|sum| *sum = [*sum, *size].into_iter().sum());
         }
     }
-    let keys = sums.iter().map(|(id, it)| (label("server", id.0), it.keys as f64));
-    sheet.gauges("server_keys", "Keys in the server's replicas", keys);
-    let bytes = sums.iter().map(|(id, it)| (label("server", id.0), it.bytes as f64));
-    sheet.gauges("server_data_bytes", "Size of the data in the server's replicas", bytes);
+    let keys = sums.iter().map(|(id, it)| ([id.0], it.keys as f64));
+    sheet.gauges(catalog::SERVER_KEYS, keys);
+    let bytes = sums.iter().map(|(id, it)| ([id.0], it.bytes as f64));
+    sheet.gauges(catalog::SERVER_DATA_BYTES, bytes);
 }
 
 impl MetricsSource for ClusterMetrics {
@@ -134,21 +123,17 @@ impl MetricsSource for ClusterMetrics {
         let processes =
             processes.chain(standbys.map(|(id, it)| (format!("standby-{id}"), it.ends)));
         let ends = processes.chain([("metaserver".to_owned(), certificates.metaserver.ends)]);
-        let ends = ends.map(|(process, ends)| (label("process", process), ends as f64));
-        let help = "Expiry time of a process's certificate, in seconds since the Unix epoch";
-        sheet.gauges("certificate_ends_seconds", help, ends);
+        let ends = ends.map(|(process, ends)| ([process], ends as f64));
+        sheet.gauges(catalog::NODE_CERTIFICATE_ENDS_SECONDS, ends);
         if let Some(at) = self.facts.backups.newest() {
-            let help = "Time of the last backup, in seconds since the Unix epoch";
-            sheet.gauge("last_backup_seconds", help, at as f64);
+            sheet.gauge(catalog::LAST_BACKUP_SECONDS, at as f64);
         }
         let metaservers = self.facts.standbys.report().into_iter().map(|it| {
             let is_up = matches!(it.state, MetaserverState::Active | MetaserverState::Standby);
-            (label("metaserver", it.id), f64::from(u8::from(is_up)))
+            ([it.id], f64::from(u8::from(is_up)))
         });
-        let help = "1 if the metaserver is active, or is ready to take over or to vote";
-        sheet.gauges("metaserver_up", help, metaservers);
-        let help = "1 if the metaserver cannot write its state because its disk or etcd is full";
-        sheet.gauge("metaserver_store_full", help, f64::from(self.facts.own_space.is_full()));
+        sheet.gauges(catalog::METASERVER_UP, metaservers);
+        sheet.gauge(catalog::METASERVER_STORE_FULL, f64::from(self.facts.own_space.is_full()));
         self.quotas.add_to(&mut sheet);
         let Some(mut overview) = self.ask_overview().await else { return sheet };
         self.facts.add_to(&mut overview);
@@ -158,80 +143,48 @@ impl MetricsSource for ClusterMetrics {
         crate::status::namespaces::add_metrics(&mut sheet, &overview.namespaces);
         integrity::add_metrics(&mut sheet, &overview, clock::wall_clock().unix_timestamp());
         if let Some(settings) = &overview.settings {
-            let help = "Version of the cluster settings";
-            sheet.gauge("settings_version", help, settings.version as f64);
+            sheet.gauge(catalog::SETTINGS_VERSION, settings.version as f64);
             let differs = settings.file_error.is_some() || settings.file_differences > 0;
-            let help =
-                "1 if this metaserver's cluster.toml is rejected or differs from the settings";
-            sheet.gauge("settings_file_mismatch", help, f64::from(differs));
+            sheet.gauge(catalog::SETTINGS_FILE_MISMATCH, f64::from(differs));
         }
         if let Some(format) = &overview.format {
-            let help = "Format version of the cluster's data";
-            sheet.gauge("format_version", help, format.version.number().into());
-            let help = "1 if there is a later format version, and all processes support it";
-            sheet.gauge("format_finalizable", help, f64::from(format.can_finalize()));
+            sheet.gauge(catalog::FORMAT_VERSION, format.version.number().into());
+            sheet.gauge(catalog::FORMAT_FINALIZABLE, f64::from(format.can_finalize()));
         }
         let status = &overview.status;
 
         let up =
             |state| f64::from(u8::from(matches!(state, ServerState::Up | ServerState::Leaving)));
-        let servers = status.servers.iter().map(|it| (label("server", it.id.0), up(it.state)));
-        sheet.gauges(
-            "server_up",
-            "1 if the metaserver is receiving heartbeats from the server",
-            servers,
-        );
-        let led = status.servers.iter().map(|it| (label("server", it.id.0), it.primary_of.into()));
-        sheet.gauges("server_primaries", "Key sets for which the server is the primary", led);
+        let servers = status.servers.iter().map(|it| ([it.id.0], up(it.state)));
+        sheet.gauges(catalog::SERVER_UP, servers);
+        let led = status.servers.iter().map(|it| ([it.id.0], it.primary_of.into()));
+        sheet.gauges(catalog::SERVER_PRIMARIES, led);
 
         let count =
             |is: &dyn Fn(&SetStatus) -> bool| status.sets.iter().filter(|it| is(it)).count() as f64;
         let states = [SetState::Unborn, SetState::Available, SetState::Unavailable, SetState::Lost];
-        let states = states.map(|state| {
-            (label("state", status::set_state(state)), count(&|it| it.state == state))
-        });
-        sheet.gauges("key_sets", "Key sets by state", states);
-        sheet.gauge(
-            "key_sets_unserved",
-            "Key sets without a responsive primary",
-            status::unavailable_sets(&overview).count() as f64,
-        );
+        let states =
+            states.map(|state| ([status::set_state(state)], count(&|it| it.state == state)));
+        sheet.gauges(catalog::KEY_SETS, states);
+        sheet.gauge(catalog::KEY_SETS_UNSERVED, status::unavailable_sets(&overview).count() as f64);
         let missing = count(&|it| status::is_under_replicated(&overview, it));
-        sheet.gauge(
-            "key_sets_missing_copies",
-            "Key sets with fewer replicas than configured",
-            missing,
-        );
+        sheet.gauge(catalog::KEY_SETS_MISSING_COPIES, missing);
 
-        let help =
-            "Key sets that reject writes, because they have fewer than min_write_copies replicas";
-        sheet.gauge("key_sets_read_only", help, status::read_only_sets(&overview).len() as f64);
+        sheet.gauge(catalog::KEY_SETS_READ_ONLY, status::read_only_sets(&overview).len() as f64);
 
         let unknown = status.sets.len().saturating_sub(overview.sizes.len()) as f64;
-        let help = "Key sets of unknown size, which tandem_keys and tandem_data_bytes exclude";
-        sheet.gauge("key_sets_size_unknown", help, unknown);
+        sheet.gauge(catalog::KEY_SETS_SIZE_UNKNOWN, unknown);
         if !overview.sizes.is_empty() {
             let size: DataSize = overview.sizes.iter().map(|it| it.1).sum();
-            sheet.gauge(
-                "keys",
-                "Keys in the cluster; estimated for large key sets",
-                size.keys as f64,
-            );
-            let help = "Total size of all keys and values before replication; estimated for large \
-                key sets";
-            sheet.gauge("data_bytes", help, size.bytes as f64);
+            sheet.gauge(catalog::KEYS, size.keys as f64);
+            sheet.gauge(catalog::DATA_BYTES, size.bytes as f64);
             add_server_sizes(&mut sheet, &overview);
         }
 
         let epochs = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch.0));
-        sheet.counter(
-            "epochs",
-            "Configuration changes (epochs), summed over all key sets",
-            epochs.sum(),
-        );
+        sheet.counter(catalog::EPOCHS, epochs.sum());
         let heartbeat_timeouts = self.heartbeat_timeouts.load(Relaxed);
-        let help = "Server heartbeat timeouts since this metaserver started";
-        sheet.counter("missed_heartbeats", help, heartbeat_timeouts);
+        sheet.counter(catalog::MISSED_HEARTBEATS, heartbeat_timeouts);
 
         if let Some(causes) = &overview.causes {
             add_causes(&mut sheet, causes);
@@ -242,27 +195,19 @@ impl MetricsSource for ClusterMetrics {
         let last = status.recoveries.iter().rfind(has_sets);
         let steps = ["invalidate", "copy-primary", "copy-secondary", "resume"];
         let took = last.into_iter().flat_map(|it| steps.into_iter().zip(it.took_ms));
-        let took = took.filter_map(|(step, ms)| Some((label("step", step), ms? as f64 / 1e3)));
-        let help = "Time from the start of the last recovery to the completion of each step";
-        sheet.gauges("last_recovery_seconds", help, took);
+        let took = took.filter_map(|(step, ms)| Some(([step], ms? as f64 / 1e3)));
+        sheet.gauges(catalog::LAST_RECOVERY_SECONDS, took);
 
-        let used = overview
-            .spaces
-            .iter()
-            .map(|(id, space)| (label("server", id.0), space.per_mille() as f64 / 1e3));
-        sheet.gauges(
-            "server_space_used_ratio",
-            "Used fraction of the server's fullest resource, from 0 to 1",
-            used,
-        );
+        let used =
+            overview.spaces.iter().map(|(id, space)| ([id.0], space.per_mille() as f64 / 1e3));
+        sheet.gauges(catalog::SERVER_SPACE_USED_RATIO, used);
         let full = overview
             .spaces
             .iter()
-            .map(|(id, space)| (label("server", id.0), f64::from(space.level == SpaceLevel::Hard)));
-        sheet.gauges("server_full", "1 if the server rejects writes that need more space", full);
+            .map(|(id, space)| ([id.0], f64::from(space.level == SpaceLevel::Hard)));
+        sheet.gauges(catalog::SERVER_FULL, full);
         let gone = overview.losses.iter().filter(|it| it.gone.is_some()).count() as f64;
-        let help = "Key sets that have lost acknowledged writes";
-        sheet.gauge("key_sets_with_lost_writes", help, gone);
+        sheet.gauge(catalog::KEY_SETS_WITH_LOST_WRITES, gone);
         sheet
     }
 

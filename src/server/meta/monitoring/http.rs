@@ -20,7 +20,7 @@ use crate::console;
 use crate::https::TlsIdentity;
 use crate::meta::monitoring::cluster_metrics::ClusterMetrics;
 use crate::meta::monitoring::standbys::{StandbyTracker, may_stand_by};
-use crate::metrics::{self, MetricsSnapshot, MetricsSource};
+use crate::metrics::{self, MetricsSnapshot, MetricsSource, catalog};
 use crate::process_config;
 
 /// The interval between checks of the claim, and between attempts to listen.
@@ -101,8 +101,7 @@ impl MetricsSource for MetaMetricsSource {
             Some(cluster) => cluster.snapshot().await,
             None => MetricsSnapshot::new(&self.1),
         };
-        let help = "1 if this metaserver is active, 0 if it is a standby";
-        sheet.gauge("metaserver_active", help, f64::from(u8::from(active.is_some())));
+        sheet.gauge(catalog::METASERVER_ACTIVE, f64::from(u8::from(active.is_some())));
         sheet
     }
 

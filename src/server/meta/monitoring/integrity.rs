@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use tandem_protocol::message::{IntegrityReport, Overview};
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 
-use crate::metrics::MetricsSnapshot;
+use crate::metrics::{MetricsSnapshot, catalog};
 use crate::mutex::lock;
 use crate::status::integrity::failing_sets;
 
@@ -41,28 +41,21 @@ impl IntegrityReports {
 }
 
 pub fn add_metrics(sheet: &mut MetricsSnapshot, overview: &Overview, now: i64) {
-    let of_server = |server: &ServerId| vec![("server", server.0.to_string())];
     let gauges = |value: &dyn Fn(&IntegrityReport) -> Option<f64>| {
         let servers = overview.integrity.iter();
-        Vec::from_iter(servers.filter_map(|(id, report)| Some((of_server(id), value(report)?))))
+        Vec::from_iter(servers.filter_map(|(id, report)| Some(([id.0], value(report)?))))
     };
-    let help = "End of the server's last complete scrub, in seconds since the Unix epoch";
-    sheet.gauges("last_scrub_seconds", help, gauges(&|it| Some(it.last_scrub? as f64)));
-    let help = "1 if the server has completed no scrub for three times scrub_interval";
-    sheet.gauges("scrub_overdue", help, gauges(&|it| Some(it.is_overdue(now).into())));
+    sheet.gauges(catalog::LAST_SCRUB_SECONDS, gauges(&|it| Some(it.last_scrub? as f64)));
+    sheet.gauges(catalog::SCRUB_OVERDUE, gauges(&|it| Some(it.is_overdue(now).into())));
     let ranges = |it: &IntegrityReport| it.damage.iter().map(|it| f64::from(it.range_count)).sum();
-    let help = "Damaged ranges of keys in the server's replicas";
-    sheet.gauges("damaged_ranges", help, gauges(&|it| Some(ranges(it))));
+    sheet.gauges(catalog::DAMAGED_RANGES, gauges(&|it| Some(ranges(it))));
     let repairs =
         overview.integrity.iter().flat_map(|(server, IntegrityReport { repairs, .. })| {
             [("file", repairs.files), ("range", repairs.ranges), ("divergence", repairs.diverged)]
-                .map(|(of, count)| {
-                    ([of_server(server), vec![("of", of.to_owned())]].concat(), count)
-                })
+                .map(|(of, count)| ([server.0.to_string(), of.to_owned()], count))
         });
-    sheet.counters("repairs", "Repairs of the server's data", repairs);
-    let help = "Key sets with keys that are damaged on every replica";
-    sheet.gauge("key_sets_damaged", help, failing_sets(overview).len() as f64);
+    sheet.counters(catalog::REPAIRS, repairs);
+    sheet.gauge(catalog::KEY_SETS_DAMAGED, failing_sets(overview).len() as f64);
 }
 
 #[cfg(test)]

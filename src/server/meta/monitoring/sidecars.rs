@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::Overview;
 
-use crate::metrics::MetricsSnapshot;
+use crate::metrics::{MetricsSnapshot, catalog};
 
 pub fn add_metrics(sheet: &mut MetricsSnapshot, overview: &Overview) {
     let rows = overview.status.servers.iter().map(|server| {
         let unreachable =
             overview.unreachable_servers.iter().find(|it| it.worker.server == server.id);
-        (vec![("server", server.id.0.to_string())], unreachable.map_or(0, |it| it.sidecars).into())
+        ([server.id.0], unreachable.map_or(0, |it| it.sidecars).into())
     });
-    sheet.gauges("server_cut_off_sidecars", "Sidecars that cannot reach the running server", rows);
+    sheet.gauges(catalog::SERVER_CUT_OFF_SIDECARS, rows);
 
     // One series for each identity, because there may be thousands of sidecars.
     let mut ends = BTreeMap::new();
@@ -22,7 +22,6 @@ pub fn add_metrics(sheet: &mut MetricsSnapshot, overview: &Overview) {
             *earliest = certificate.ends.min(*earliest);
         }
     }
-    let rows = ends.into_iter().map(|(name, end)| (vec![("identity", name.clone())], end as f64));
-    let help = "Earliest expiry of the sidecars' certificates, in seconds since the Unix epoch";
-    sheet.gauges("sidecar_certificate_ends_seconds", help, rows);
+    let rows = ends.into_iter().map(|(name, end)| ([name], end as f64));
+    sheet.gauges(catalog::SIDECAR_CERTIFICATE_ENDS_SECONDS, rows);
 }

@@ -8,7 +8,7 @@ use tandem_protocol::message::Access;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 
-use crate::metrics::MetricsSnapshot;
+use crate::metrics::{MetricsSnapshot, catalog};
 use crate::mutex::lock;
 
 /// After a start or a disconnect, the sums are too low until the primaries have reported again.
@@ -29,11 +29,10 @@ pub struct QuotaMetrics(Arc<Mutex<Vec<QuotaReading>>>);
 impl QuotaMetrics {
     pub fn add_to(&self, sheet: &mut MetricsSnapshot) {
         let readings = lock(&self.0);
-        let label = |it: &QuotaReading| vec![("client", it.client.clone())];
-        let stored = readings.iter().map(|it| (label(it), it.stored as f64));
-        sheet.gauges("client_stored_bytes", "Bytes that count towards a storage quota", stored);
-        let quotas = readings.iter().map(|it| (label(it), it.quota as f64));
-        sheet.gauges("client_quota_bytes", "The storage quota of an [access] entry", quotas);
+        let stored = readings.iter().map(|it| ([&it.client], it.stored as f64));
+        sheet.gauges(catalog::CLIENT_STORED_BYTES, stored);
+        let quotas = readings.iter().map(|it| ([&it.client], it.quota as f64));
+        sheet.gauges(catalog::CLIENT_QUOTA_BYTES, quotas);
     }
 }
 

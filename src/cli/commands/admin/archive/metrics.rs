@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tandem_backup::archive::ArchiveStatus;
-use tandem_server::metrics::{MetricsSnapshot, MetricsSource};
+use tandem_server::metrics::{MetricsSnapshot, MetricsSource, catalog};
 
 pub struct ArchiverMetrics {
     pub cluster: String,
@@ -20,24 +20,22 @@ impl MetricsSource for ArchiverMetrics {
     async fn snapshot(&self) -> MetricsSnapshot {
         let ArchiveStatus { bytes, oldest_ms, latest_ms, limit } = self.status();
         let mut metrics = MetricsSnapshot::new(&self.cluster);
-        metrics.gauge("archive_bytes", "The size of the archive", bytes as f64);
-        metrics.gauge("archive_limit_bytes", "The size limit of the archive", limit.bytes as f64);
-        for (name, help, is_set) in [
-            (
-                "archive_retention_shortened",
-                "Whether the size limit has deleted history within the retention period",
-                limit.shortened_to_ms.is_some(),
-            ),
-            ("archive_limit_exceeded", "Whether the size limit cannot be met", limit.is_exceeded),
-            ("archive_disk_full", "Whether a full disk delays the archive", limit.is_disk_full),
+        metrics.gauge(catalog::ARCHIVE_BYTES, bytes as f64);
+        metrics.gauge(catalog::ARCHIVE_LIMIT_BYTES, limit.bytes as f64);
+        for (metric, is_set) in [
+            (catalog::ARCHIVE_RETENTION_SHORTENED, limit.shortened_to_ms.is_some()),
+            (catalog::ARCHIVE_LIMIT_EXCEEDED, limit.is_exceeded),
+            (catalog::ARCHIVE_DISK_FULL, limit.is_disk_full),
         ] {
-            metrics.gauge(name, help, f64::from(u8::from(is_set)));
+            metrics.gauge(metric, f64::from(u8::from(is_set)));
         }
-        for (name, help, at_ms) in [
-            ("archive_oldest_seconds", "The earliest restorable Unix time", oldest_ms),
-            ("archive_latest_seconds", "The latest restorable Unix time", latest_ms),
+        for (metric, at_ms) in [
+            (catalog::ARCHIVE_OLDEST_SECONDS, oldest_ms),
+            (catalog::ARCHIVE_LATEST_SECONDS, latest_ms),
         ] {
-            at_ms.into_iter().for_each(|at_ms| metrics.gauge(name, help, at_ms as f64 / 1e3));
+            if let Some(at_ms) = at_ms {
+                metrics.gauge(metric, at_ms as f64 / 1e3);
+            }
         }
         metrics
     }
