@@ -11,6 +11,7 @@ mod crate_graph;
 mod files;
 mod layout;
 mod manifest;
+mod manual;
 mod sidecar_layers;
 mod source;
 mod words;
@@ -45,6 +46,7 @@ fn rules() -> impl Iterator<Item = &'static Rule> {
         words::RULES,
         manifest::RULES,
         files::RULES,
+        manual::RULES,
     ]
     .into_iter()
     .flatten()
