@@ -19,7 +19,7 @@ const TEMPORARY: &str = "manifest.unfinished";
 /// The file with the leases and the intents.
 pub const SYSTEM_FILE: &str = "system.tandem";
 
-/// The format of a manifest is that of its cluster. Released versions reject format 2.
+/// The format of a manifest is that of its cluster.
 const FORMAT_1: u32 = 1;
 const FORMAT_2: u32 = 2;
 

@@ -1,5 +1,5 @@
 //! Surplus replicas: the end of a move, when a server outside the target gives up its replica
-//! (rule 16).
+//! (rule 19).
 //!
 //! ```text
 //!   `NotInTarget` --> the secondary requests its removal --> its primary confirms --> removed

@@ -1,4 +1,4 @@
-//! Stores the metaserver's rows in etcd, so that a standby metaserver can take over.
+//! Stores the metaserver's rows in etcd, so that a standby metaserver can take over (rule 23).
 //!
 //! ```text
 //!   PREFIX/CLUSTER/active         the active metaserver: see `term`

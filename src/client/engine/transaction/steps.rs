@@ -276,7 +276,7 @@ impl BufferedTransaction {
                 source.and_then(|(source, read)| Some((source.clone(), read.item.clone()?)));
             let Some((source, header)) = source else { return Ok(()) };
             let mut pages = self.read_all_pages(&source, &header, numbers, hint).await;
-            // A damaged page fails only the operations that use it (docs/damage.md).
+            // A damaged page fails only the operations that use it.
             if required < numbers.len()
                 && pages.as_ref().is_err_and(|it| it.kind() == ErrorKind::DataLost)
             {

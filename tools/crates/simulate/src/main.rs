@@ -64,8 +64,8 @@ struct Arguments {
     /// comma-separated list of watches, updates, transactions, primary-only, key-rules,
     /// confirmed-reads, idle, moves, standbys, space, images, rebuild, recover, revive, raises,
     /// settings, cross-shard, leases, locks, slow-reads, collections, replication, counts,
-    /// backpressure, redis, staging, majority, caches, users, draining, damage, liveness and
-    /// namespaces.
+    /// backpressure, redis, staging, majority, caches, users, draining, damage, liveness,
+    /// namespaces and field-ttls.
     #[arg(long, value_name = "FEATURES", default_value_t = Features::NONE)]
     with: Features,
     /// Draw none of these features. `--without all --with moves` runs one feature alone.
