@@ -5,5 +5,7 @@ mod documentation;
 mod endpoints;
 mod inputs;
 mod no_response;
+mod page_session;
+mod runbook;
 mod shell;
 mod status_watch;

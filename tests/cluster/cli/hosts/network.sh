@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Sourced by the shell that runs docs/deploy.md, in private namespaces. Defines `ssh` and `scp`, which
+# Sourced by the shell that runs the guides, in private namespaces. Defines `ssh` and `scp`, which
 # reach mock hosts. Each host has its own network, /etc, /usr/bin and /var/lib.
 mocks=$(dirname "${BASH_SOURCE[0]}")
 hosts=(node-1 node-2 node-3 node-4 app-1 backup-1 old-shop old-blog)
@@ -25,7 +25,7 @@ while read -r address host; do
     root=/run/hosts/$host
     mkdir -p "$root"/{bin,etc/systemd/system,lib,home,systemd/system}
     ln -s /run/programs/* "$root/bin"
-    cp --remove-destination "$mocks"/{systemctl,poweroff,redis-cli} "$root/bin"
+    cp --remove-destination "$mocks"/{systemctl,journalctl,runuser,timedatectl,poweroff,redis-cli} "$root/bin"
     # The namespace has only one user.
     for program in groupadd useradd chown; do
         rm -f "$root/bin/$program"

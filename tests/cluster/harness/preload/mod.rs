@@ -1,4 +1,4 @@
-//! `LD_PRELOAD` libraries that fake the wall clock, fail reads, or kill a process.
+//! `LD_PRELOAD` libraries that fake the wall clock, fail reads, delay syncs, or kill a process.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
