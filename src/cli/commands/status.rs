@@ -1,7 +1,8 @@
 //! `tandem status`: prints the status of the cluster, once or at an interval.
 //!
 //! With `--watch`, each frame replaces the previous frame on a terminal, and is one line in JSON.
-//! An unreachable metaserver is shown in the frame and does not stop the command.
+//! If no active metaserver answers, the command prints what the other processes reveal. That does
+//! not stop `--watch`.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
 use crate::parser::options::HealthExitCodeArgs;
 use crate::parser::values;
+use crate::status::outage::{self, Outage};
 use crate::{signals, status};
 
 /// The shortest `--watch` interval. Each frame costs the metaserver a request.
@@ -37,6 +39,10 @@ const CLEAR_LINE: &str = "\x1b[K";
 const CLEAR_BELOW: &str = "\x1b[J";
 
 /// Show the health of servers and key sets, and recent failovers.
+///
+/// If no active metaserver answers within --timeout, spend up to 1.5s more on asking each
+/// metaserver and server, print which of them answer and what to do, and exit with 3. With only
+/// endpoints, the servers are not asked.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -83,13 +89,54 @@ impl ClientTask for Args {
             signals::runtime()?.block_on(signals::until_interrupted(screen.refresh(context)))?;
             return Ok(Exit::Success);
         }
-        let overview = block_on(status::fetch(context, context.timeout))?;
+        let overview = match block_on(fetch(context, context.timeout)) {
+            Ok(overview) => overview,
+            Err(failure) => {
+                // A closed pipe must not replace the exit code of the outage.
+                let _ = failure.print_outage(context.format);
+                return Err(failure.error);
+            }
+        };
         match context.format {
             OutputFormat::Json => output::json(&status::json(&overview))?,
             OutputFormat::Table => output::text(&status::table(&overview, self.sets))?,
         }
         Ok(status::exit(&overview, self.health.exit_code))
     }
+}
+
+/// Why there is no overview.
+#[derive(Debug)]
+struct StatusFailure {
+    error: CommandError,
+    outage: Option<Box<Outage>>,
+}
+
+impl StatusFailure {
+    /// The outage has a field of its own, so that no script takes its lists for those of a status.
+    fn json(&self) -> Value {
+        let outage = self.outage.as_deref().map(Outage::json);
+        json!({ "ready": false, "error": self.error.message, "outage": outage })
+    }
+
+    fn print_outage(&self, format: OutputFormat) -> io::Result<()> {
+        match (&self.outage, format) {
+            (None, _) => Ok(()),
+            (Some(_), OutputFormat::Json) => output::json(&self.json()),
+            (Some(outage), OutputFormat::Table) => output::text(&outage.text()),
+        }
+    }
+}
+
+/// Fetches the overview, and probes the cluster if no metaserver answers.
+async fn fetch(context: &CommandContext, timeout: Duration) -> Result<Overview, StatusFailure> {
+    let error = match status::fetch(context, timeout).await {
+        Ok(overview) => return Ok(overview),
+        Err(error) => error,
+    };
+    let is_outage = error.exit == Exit::Unavailable && context.client.revocation().is_none();
+    let outage = if is_outage { outage::investigate(context).await } else { None };
+    Err(StatusFailure { error, outage: outage.map(Box::new) })
 }
 
 /// The display of `--watch`.
@@ -108,12 +155,13 @@ impl StatusWatchDisplay {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let overview = match status::fetch(context, FRAME_TIMEOUT.min(context.timeout)).await {
-                Ok(overview) => Ok(overview),
-                Err(CommandError { exit: Exit::Unavailable | Exit::Refused, message }) => {
-                    Err(message)
+            let overview = match fetch(context, FRAME_TIMEOUT.min(context.timeout)).await {
+                Err(StatusFailure { error, .. })
+                    if !matches!(error.exit, Exit::Unavailable | Exit::Refused) =>
+                {
+                    return Err(error);
                 }
-                Err(failure) => return Err(failure),
+                fetched => fetched,
             };
             let frame = self.frame(&overview, &timestamp(clock::wall_clock()));
             match output::flushed(frame.as_bytes()) {
@@ -124,12 +172,12 @@ impl StatusWatchDisplay {
     }
 
     /// Renders an overview, or the error that prevented fetching it.
-    fn frame(&self, fetched: &Result<Overview, String>, at: &str) -> String {
+    fn frame(&self, fetched: &Result<Overview, StatusFailure>, at: &str) -> String {
         match self.format {
             OutputFormat::Json => {
                 let mut object = match fetched {
                     Ok(overview) => status::json(overview),
-                    Err(message) => json!({ "ready": false, "error": message }),
+                    Err(failure) => failure.json(),
                 };
                 object["at"] = Value::from(at);
                 format!("{object}\n")
@@ -138,7 +186,8 @@ impl StatusWatchDisplay {
                 let every = humantime::format_duration(self.every);
                 let body = match fetched {
                     Ok(overview) => status::table(overview, self.sets),
-                    Err(message) => format!("{message}\n"),
+                    Err(StatusFailure { outage: Some(outage), .. }) => outage.text(),
+                    Err(StatusFailure { error, .. }) => format!("{}\n", error.message),
                 };
                 let text = format!("{at}, every {every}; Ctrl-C to exit\n\n{body}\n");
                 if !self.terminal {
@@ -159,7 +208,15 @@ mod tests {
     use super::*;
     use crate::parser::testing::{client, error, task};
 
-    fn frame(format: OutputFormat, terminal: bool, fetched: &Result<Overview, String>) -> String {
+    fn failure(message: &str) -> StatusFailure {
+        StatusFailure { error: CommandError::unavailable(message.to_owned()), outage: None }
+    }
+
+    fn frame(
+        format: OutputFormat,
+        terminal: bool,
+        fetched: &Result<Overview, StatusFailure>,
+    ) -> String {
         let every = Duration::from_millis(500);
         StatusWatchDisplay { format, sets: false, every, terminal }.frame(fetched, "12:00:00")
     }
@@ -178,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_json_frame_is_one_line() {
-        let failed = Err("it is\naway".to_owned());
+        let failed = Err(failure("it is\naway"));
         for (fetched, ready) in [(Ok(Overview::default()), false), (failed, false)] {
             let text = frame(OutputFormat::Json, true, &fetched);
             assert_eq!(text.matches('\n').count(), 1, "{text}");
@@ -191,7 +248,7 @@ mod tests {
 
     #[test]
     fn a_terminal_frame_overwrites_the_previous_frame() {
-        let failed = Err("the metaserver does not answer".to_owned());
+        let failed = Err(failure("the metaserver does not answer"));
         let plain = frame(OutputFormat::Table, false, &failed);
         assert_eq!(
             plain,

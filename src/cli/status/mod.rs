@@ -13,6 +13,7 @@ pub mod integrity;
 pub mod losses;
 mod metaservers;
 pub mod namespaces;
+pub mod outage;
 mod planned;
 mod servers;
 pub mod settings;

@@ -4,11 +4,13 @@
 //! Commands are enclosed in backticks.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use tandem_config::Address;
-use tandem_protocol::message::{Installation, MetaserverState, Overview};
+use tandem_protocol::message::{Installation, MetaserverState, MetaserverStatus, Overview};
 use tandem_protocol::types::ServerId;
 
+use super::tolerance::server_host;
 use super::{ServerCondition, ServerSummary};
 
 /// A host whose processes are all silent.
@@ -34,7 +36,7 @@ impl<'a> DownHost<'a> {
             }
         }
         for metaserver in super::metaservers(overview) {
-            let Some(name) = metaserver.address.as_deref().and_then(host_of) else { continue };
+            let Some(name) = metaserver.address.as_deref().and_then(remote_host) else { continue };
             hosts.entry(name).or_default().metaservers.push(metaserver.id);
             if metaserver.state != MetaserverState::Missing {
                 responsive.push(name);
@@ -95,14 +97,47 @@ pub fn configured_address(overview: &Overview, server: ServerId) -> Option<&str>
 }
 
 fn configured_host(overview: &Overview, server: ServerId) -> Option<&str> {
-    host_of(configured_address(overview, server)?)
+    remote_host(configured_address(overview, server)?)
 }
 
-/// `None` for the local host, on which the active metaserver runs.
-fn host_of(address: &str) -> Option<&str> {
+/// The name by which an operator knows the host of `server`.
+pub fn server_host_name(overview: &Overview, server: ServerId) -> Option<&str> {
+    best_name(configured_host(overview, server), server_host(overview, server))
+}
+
+pub fn metaserver_host_name<'a>(
+    overview: &'a Overview,
+    metaserver: &'a MetaserverStatus,
+) -> Option<&'a str> {
+    let location = overview.metaserver_locations.iter().find(|(id, _)| *id == metaserver.id);
+    let reported = location.and_then(|(_, location)| location.host.as_deref());
+    best_name(metaserver.address.as_deref().and_then(remote_host), reported)
+}
+
+/// The name in `cluster.toml`, else the name that the process has reported, else the IP address.
+fn best_name<'a>(configured: Option<&'a str>, reported: Option<&'a str>) -> Option<&'a str> {
+    configured.filter(|host| host.parse::<IpAddr>().is_err()).or(reported).or(configured)
+}
+
+/// The ID with the host, as in "2 on node-2".
+pub fn server_name(overview: &Overview, server: ServerId) -> String {
+    format!("{}{}", server.0, on_host(server_host_name(overview, server)))
+}
+
+pub fn metaserver_name(overview: &Overview, metaserver: &MetaserverStatus) -> String {
+    format!("{}{}", metaserver.id, on_host(metaserver_host_name(overview, metaserver)))
+}
+
+/// An address without its port.
+pub fn host_part(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// The host of `address`, unless it is the local host.
+pub fn remote_host(address: &str) -> Option<&str> {
     let parsed = Address::parse(address)?;
     let is_remote = parsed.ip().map_or(parsed.may_be_remote_name(), |it| !it.ip().is_loopback());
-    Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])).filter(|_| is_remote)
+    is_remote.then(|| host_part(address))
 }
 
 /// An instruction, without its period.
@@ -120,7 +155,7 @@ pub fn start_server(overview: &Overview, server: ServerId) -> String {
 
 /// An instruction, without its period.
 pub fn start_metaserver(overview: &Overview, id: u16, address: Option<&str>) -> String {
-    let place = on_host(address.and_then(host_of));
+    let place = on_host(address.and_then(remote_host));
     match overview.deployment.installation {
         Installation::Setup | Installation::Systemd => {
             format!("Run `systemctl start tandem-meta`{place}")

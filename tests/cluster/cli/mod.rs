@@ -8,4 +8,5 @@ mod no_response;
 mod page_session;
 mod runbook;
 mod shell;
+mod status_outage;
 mod status_watch;

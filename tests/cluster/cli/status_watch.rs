@@ -12,7 +12,7 @@ use tandem_local::{CLIENT, ClusterSpec, Role};
 
 use crate::cluster::harness::TestCluster;
 
-/// How many lines may precede the expected line. Each takes at most two seconds.
+/// How many lines may precede the expected line. Each takes less than four seconds.
 const LINES_MAX: usize = 100;
 
 #[test]
@@ -37,7 +37,9 @@ fn the_status_is_watched_until_an_interrupt() {
     until("a healthy cluster", |it| it["ready"] == true);
     until("another picture", |it| it["ready"] == true);
     cluster.kill(Role::Meta).expect("a running metaserver");
-    until("words about the metaserver's absence", |it| it["error"].is_string());
+    until("words about the metaserver's absence", |it| {
+        it["error"].is_string() && it["outage"]["metaservers"][0]["state"] == "no-answer"
+    });
     cluster.start_meta().expect("the binary starts");
     until("a healthy cluster again", |it| it["ready"] == true);
     kill_process(Pid::from_child(&watch), Signal::INT).expect("the process runs");

@@ -91,7 +91,8 @@ impl TestCluster {
         wait::until(what, RECOVERY_TIMEOUT, || {
             let output = self.run(name, &["status", "-o", "json"]);
             let status = output.json();
-            if !status.is_null() && condition(&status) { Ok(status) } else { Err(output.text()) }
+            let is_status = !status.is_null() && status["error"].is_null();
+            if is_status && condition(&status) { Ok(status) } else { Err(output.text()) }
         })
     }
 }

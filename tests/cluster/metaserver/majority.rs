@@ -58,7 +58,8 @@ fn state_directory(cluster: &TestCluster, id: u16) -> std::path::PathBuf {
 
 fn status(cluster: &TestCluster) -> Result<Value, String> {
     let output = cluster.run(ADMIN, &["status", "-o", "json"]);
-    serde_json::from_str(&output.stdout).map_err(|it| it.to_string())
+    let status: Value = serde_json::from_str(&output.stdout).map_err(|it| it.to_string())?;
+    if status["error"].is_null() { Ok(status) } else { Err(output.stderr) }
 }
 
 /// Waits until the hosts' metaservers are the voters and up to date, and returns the active one.

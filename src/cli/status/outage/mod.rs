@@ -1,0 +1,81 @@
+//! The status of a cluster whose active metaserver does not answer: the processes that answer, the
+//! key sets that are still served, and the remedy.
+//!
+//! No request is made for this purpose. The outcome of a client's handshake gives the state of a
+//! process, and a server has the view that the last active metaserver sent it.
+//!
+//! | Module | Purpose |
+//! |---|---|
+//! | `probe` | dials the metaservers and servers |
+//! | `advice` | derives the diagnosis and the remedy |
+//! | `render` | the text and the JSON |
+
+mod advice;
+mod probe;
+mod render;
+#[cfg(test)]
+mod tests;
+
+use tandem_config::Address;
+use tandem_protocol::view::View;
+
+pub use self::probe::investigate;
+
+/// What this host has observed of the cluster.
+#[derive(Clone, Debug)]
+pub struct Outage {
+    /// `None` if the client has only endpoints. It then knows no servers either.
+    store: Option<MetaserverStore>,
+    metaservers: Vec<ProbedProcess>,
+    servers: Vec<ProbedProcess>,
+    /// The newest view among the servers. A node's certificate may not read it.
+    view: Option<View>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum MetaserverStore {
+    File,
+    Etcd,
+    Majority,
+}
+
+#[derive(Clone, Debug)]
+struct ProbedProcess {
+    /// Endpoints and redirects have no IDs.
+    id: Option<u16>,
+    address: Address,
+    /// A server that the metaserver starts.
+    is_spawned: bool,
+    outcome: ProbeOutcome,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq)]
+enum ProbeOutcome {
+    /// The active metaserver, or a registered server.
+    Serving,
+    Standby,
+    /// The process runs but accepts no clients, like a server that has not registered yet.
+    NotReady,
+    Silent,
+    /// The state of the process is unknown, as after an error of DNS or of a certificate.
+    Failed(String),
+}
+
+impl ProbedProcess {
+    fn is_running(&self) -> bool {
+        !matches!(self.outcome, ProbeOutcome::Silent | ProbeOutcome::Failed(_))
+    }
+
+    fn host(&self) -> String {
+        let address = self.address.to_string();
+        tandem_server::status::hosts::host_part(&address).to_owned()
+    }
+}
+
+/// The key sets, by the state of the servers that hold their replicas.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+struct KeySetCounts {
+    total: usize,
+    /// The servers of all replicas answer.
+    served: usize,
+}
