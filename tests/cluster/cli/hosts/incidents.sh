@@ -7,7 +7,7 @@ printed=$PWD/printed
 # shellcheck source=tests/cluster/cli/hosts/network.sh
 source "$(dirname "${BASH_SOURCE[0]}")/network.sh"
 # A loaded machine must not fail a command that has the default timeout.
-export TANDEM_TIMEOUT=30s
+export TANDEM_TIMEOUT=60s
 
 # install_on HOST BUNDLE
 install_on() {
