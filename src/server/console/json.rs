@@ -4,15 +4,15 @@ use serde_json::{Value, json};
 use tandem_protocol::message::Overview;
 use tandem_protocol::records::Recovery;
 use tandem_protocol::status::SetStatus;
-use tandem_protocol::types::KeySet;
-use tandem_protocol::view::SetState;
 
+use super::banner::Banner;
 use super::events::EventLog;
-use super::problems::{self, Problem};
-use crate::status;
+use super::key_sets::KeySetCondition;
+use super::problems::{self, Problem, ProblemSeverity};
+use crate::status::{self, hosts};
 
 /// The fields that have the same content as in `tandem status -o json`.
-const STATUS_FIELDS: [&str; 15] = [
+const STATUS_FIELDS: [&str; 14] = [
     "namespaces",
     "sidecars",
     "cluster",
@@ -25,7 +25,6 @@ const STATUS_FIELDS: [&str; 15] = [
     "repairs",
     "metaserver",
     "metaservers",
-    "tolerated_failures",
     "hottest",
     "planned_work",
 ];
@@ -33,16 +32,20 @@ const STATUS_FIELDS: [&str; 15] = [
 /// The response of the active metaserver of the cluster `name`, at the Unix time `now`.
 pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> Value {
     let problems = problems::find(overview, now);
-    let damaged = status::integrity::failing_sets(overview);
-    let sets = overview.status.sets.iter().map(|it| key_set(overview, it, &damaged));
+    let conditions = KeySetCondition::of_all(overview);
+    let banner = Banner::new(overview, &problems, &conditions);
+    let sets = overview.status.sets.iter().zip(conditions);
+    let sets = sets.map(|(set, condition)| key_set(overview, set, condition));
     let recoveries = overview.status.recoveries.iter().rev().map(|it| recovery(it, events));
     let mut shown = json!({
         "name": name,
         "version": env!("CARGO_PKG_VERSION"),
         "now": now,
         "in_etcd": status::is_in_etcd(overview),
-        "health": problems.first().map_or("ok", |it| it.severity.name()),
-        "headline": problems::headline(overview),
+        "health": banner.health.map_or("ok", ProblemSeverity::name),
+        "headline": banner.headline,
+        "reassurance": banner.reassurance,
+        "tiles": banner.tiles_json(),
         "problems": problems.iter().map(problem).collect::<Vec<Value>>(),
         "sets": sets.collect::<Vec<Value>>(),
         "recoveries": recoveries.collect::<Vec<Value>>(),
@@ -52,12 +55,19 @@ pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> V
     for field in STATUS_FIELDS {
         shown[field] = status[field].take();
     }
+    for (index, server) in overview.status.servers.iter().enumerate() {
+        shown["servers"][index]["host"] = hosts::server_host_name(overview, server.id).into();
+    }
+    for (index, metaserver) in status::metaservers(overview).iter().enumerate() {
+        let host = hosts::metaserver_host_name(overview, metaserver);
+        shown["metaservers"][index]["host"] = host.into();
+    }
     shown
 }
 
-/// The response of a standby, which knows nothing about the cluster.
-pub fn standby() -> Value {
-    json!({ "standby": true })
+/// The response of a standby, which knows at most the address of the active metaserver.
+pub fn standby(active_address: Option<&str>) -> Value {
+    json!({ "standby": true, "active_host": active_address.and_then(hosts::remote_host) })
 }
 
 fn problem(it: &Problem) -> Value {
@@ -67,23 +77,17 @@ fn problem(it: &Problem) -> Value {
         "summary": it.summary,
         "detail": it.detail,
         "remedy": it.remedy,
+        "runbook": it.kind.runbook_section(),
     })
 }
 
 /// `[state, servers with the primary first, keys, bytes]`. Field names would make up most of a
 /// response with thousands of key sets.
-fn key_set(overview: &Overview, it: &SetStatus, damaged: &[KeySet]) -> Value {
-    let state = match it.state {
-        SetState::Lost => "lost",
-        _ if !status::is_available(overview, it) => "unavailable",
-        _ if damaged.binary_search(&it.set).is_ok() => "damaged",
-        _ if status::is_under_replicated(overview, it) => "under-replicated",
-        _ => "healthy",
-    };
+fn key_set(overview: &Overview, it: &SetStatus, condition: KeySetCondition) -> Value {
     let members = it.configuration.iter().flat_map(|it| it.members());
     let servers: Vec<u16> = members.map(|it| it.server.0).collect();
     let size = status::json::key_set_size(overview, it.set).unwrap_or_default();
-    json!([state, servers, size["keys"], size["bytes"]])
+    json!([condition.name(), servers, size["keys"], size["bytes"]])
 }
 
 fn recovery(it: &Recovery, events: &EventLog) -> Value {

@@ -6,10 +6,14 @@
 //! | `assets/` | the HTML, CSS and JavaScript, served unchanged; `assets/app.js` starts the page |
 //! | `json` | the content of `/console.json` |
 //! | `problems` | the cluster's problems, each with its remedy |
+//! | `banner` | the health, the headline and the tiles |
+//! | `key_sets` | the condition of each key set |
 //! | `events` | the event log |
 
+mod banner;
 pub mod events;
 pub mod json;
+mod key_sets;
 mod problems;
 
 /// The console loads only its own files. Trusted Types make the browser reject any script that
@@ -47,6 +51,7 @@ const FILES: &[(&str, &str)] = embed![
     "recoveries.js",
     "servers.js",
     "sidecars.js",
+    "tabs.js",
     "uplot/LICENSE",
     "uplot/uPlot.iife.min.js",
     "uplot/uPlot.min.css",

@@ -12,6 +12,9 @@ export const HTML = "<img class=injected src=x onerror=alert(1)>";
 export const DESKTOP = { width: 1280, height: 900 };
 export const PHONE = { width: 360, height: 760 };
 
+// No tab on a phone is longer than this, in pixels, except in the large cluster.
+const PHONE_HEIGHT_MAX = 2 * PHONE.height;
+
 export function launch(executablePath) {
   return puppeteer.launch({
     executablePath,
@@ -27,7 +30,8 @@ export function launch(executablePath) {
       "--disable-sync",
       "--disable-component-update",
       "--disable-background-networking",
-      "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
+      "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1 , EXCLUDE node-?",
+      "--no-proxy-server",
     ],
   });
 }
@@ -71,7 +75,7 @@ export class ConsoleWindow {
   async resize(viewport, scheme) {
     await this.page.setViewport(viewport);
     await this.page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: scheme }]);
-    await this.page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
+    await this.#nextFrame();
   }
 
   // The text of each visible element that matches `selector`, with single spaces.
@@ -89,22 +93,44 @@ export class ConsoleWindow {
   }
 
   // Checks the current state at desktop and phone width, in light and dark mode.
-  async inspect(name) {
+  async inspect(name, phoneHeightMax = PHONE_HEIGHT_MAX) {
     for (const [device, viewport] of Object.entries({ phone: PHONE, desktop: DESKTOP })) {
       for (const scheme of ["dark", "light"]) {
         await this.resize(viewport, scheme);
         const where = `${name}-${device}-${scheme}`;
-        const { overflowing, background } = await this.page.evaluate(measure);
-        assert.deepEqual(overflowing, [], `${where}: horizontal overflow`);
-        assert.equal(background < 128, scheme === "dark", `${where}: the background has the brightness ${background}`);
-        if (!this.#screenshots) continue;
-        await this.page.evaluate(() => scrollTo(0, 0));
-        await this.page.screenshot({ path: `${this.#screenshots}/${where}.png`, fullPage: true });
+        if (device === "desktop") await this.#inspectView(where, scheme, Infinity);
+        else if (scheme === "dark") await this.#inspectView(where, scheme, phoneHeightMax);
+        else {
+          // The first tab comes last, so that it stays open.
+          for (const tab of (await this.texts("nav a")).reverse()) {
+            await this.openTab(tab);
+            await this.#inspectView(`${where}-${tab.toLowerCase().replace(" ", "-")}`, scheme, phoneHeightMax);
+          }
+        }
       }
     }
     assert.equal(await this.page.$(".injected"), null, "text was parsed as HTML");
     this.#assertNoComplaints();
     console.log(`${name}: fits a desktop and a phone, in light and dark mode, without errors`);
+  }
+
+  async openTab(title) {
+    await this.page.$$eval("nav a", (links, wanted) => links.find((it) => it.innerText === wanted).click(), title);
+    await this.#nextFrame();
+  }
+
+  #nextFrame() {
+    return this.page.evaluate(() => new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done))));
+  }
+
+  async #inspectView(where, scheme, heightMax) {
+    const { overflowing, background, height } = await this.page.evaluate(measure);
+    assert.deepEqual(overflowing, [], `${where}: horizontal overflow`);
+    assert.ok(height <= heightMax, `${where}: the page is ${height} px long`);
+    assert.equal(background < 128, scheme === "dark", `${where}: the background has the brightness ${background}`);
+    if (!this.#screenshots) return;
+    await this.page.evaluate(() => scrollTo(0, 0));
+    await this.page.screenshot({ path: `${this.#screenshots}/${where}.png`, fullPage: true });
   }
 
   async close() {
@@ -119,9 +145,10 @@ export class ConsoleWindow {
 
 // Runs in the page.
 function measure() {
-  const boxes = [...document.querySelectorAll("html, header, .card, .scroll, #health, #sets")];
+  const boxes = [...document.querySelectorAll("html, header, nav, .card, .scroll, #health, #sets")];
   return {
     overflowing: boxes.filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.cloneNode().outerHTML),
+    height: document.documentElement.scrollHeight,
     background: Number(getComputedStyle(document.body).backgroundColor.match(/\d+/)[0]),
   };
 }

@@ -1,5 +1,5 @@
-// A cluster of three servers, two metaservers on etcd and a sidecar, in the current directory.
-import { execFile, spawn } from "node:child_process";
+// A cluster of three servers, their metaservers and a sidecar, in the current directory.
+import { execFile, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { openSync, readFileSync, writeFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -15,6 +15,19 @@ const METRICS_PORTS = { 1: 14770, 2: 14775 };
 // The load ends by itself after this long.
 const LOAD_MS_MAX = 600_000;
 
+// Gives the hosts node-1 to node-3 an address each. It fails unless the network namespace is new.
+export function createNetwork() {
+  const ip = (...args) => execFileSync("ip", args, { encoding: "utf8" });
+  if (ip("link", "show", "up") !== "") throw new Error("this network is in use; run `tools/interop page`");
+  ip("link", "set", "lo", "up");
+  for (const host of [1, 2, 3]) ip("address", "add", `10.0.0.${host}/32`, "dev", "lo");
+  writeFileSync("etc-hosts", `127.0.0.1 localhost\n${[1, 2, 3].map((host) => `10.0.0.${host} node-${host}\n`).join("")}`);
+  execFileSync("mount", ["--bind", "etc-hosts", "/etc/hosts"]);
+}
+
+// Higher timeouts, because Chromium keeps all CPUs busy and would cause further recoveries.
+const PATIENT = ['lease="2s"', 'grace="3s"', 'suspect="4s"'];
+
 export class Cluster {
   #binaries;
   #processes = new Map();
@@ -22,23 +35,25 @@ export class Cluster {
 
   constructor(binaries) {
     this.#binaries = binaries;
-    process.on("exit", () => this.#processes.forEach((child) => child.kill("SIGKILL")));
+    process.on("exit", () => this.kill());
+  }
+
+  kill() {
+    this.#processes.forEach((child) => child.kill("SIGKILL"));
   }
 
   consoleOf(metaserver) {
     return `http://127.0.0.1:${METRICS_PORTS[metaserver]}/`;
   }
 
-  // `isPatient` raises the timeouts, which would cause further recoveries while Chromium keeps all CPUs busy.
-  async start(zones, isPatient) {
+  // Starts two metaservers on etcd. All processes are on the loopback address.
+  async start(zones) {
     const settings = [
       'cluster.engine="memory"', 'meta.store="etcd"', `etcd.endpoints=["${ETCD}"]`,
       "server.spawn=false", 'server.memory_capacity="64MiB"',
       ...zones.map((zone, index) => `server:${index + 1}.zone='${zone}'`),
+      ...[...PATIENT, 'replace_after="1h"'].map((setting) => `cluster.${setting}`),
     ];
-    if (isPatient) {
-      settings.push('cluster.lease="2s"', 'cluster.grace="3s"', 'cluster.suspect="4s"', 'cluster.replace_after="1h"');
-    }
     await promisify(execFile)("python3", ["-Bm", "launcher", `${this.#binaries}/tandem`, "shop", "14760", ...settings]);
     const standby = '[[standby]]\nid = 2\nlisten = "127.0.0.1:14766"\nclient_listen = "127.0.0.1:14767"\n';
     const config = readFileSync("cluster.toml", "utf8") + standby;
@@ -56,6 +71,21 @@ export class Cluster {
     this.#spawnTandem("meta-2", "--role", "meta", "--id", "2", "--config", "standby.toml");
     this.#spawnTandem("sidecar", "--resp", SIDECAR_PORT);
     await until("the standby", () => isOk(`${this.consoleOf(2)}livez`));
+  }
+
+  // Starts the cluster of `tandem setup`, with a metaserver and a server on each of `hosts`.
+  async startOnHosts(hosts) {
+    await this.run("setup", ...hosts.map((host) => `node-${host}`), "--name", "shop", "--workers", "1", "--zones", "eu-1a,eu-1b,eu-1c");
+    const config = readFileSync("cluster.toml", "utf8").replaceAll("/var/lib/tandem", "state")
+      .replace("[cluster]", ["[cluster]", ...PATIENT, 'replace_after="10m"'].join("\n"));
+    writeFileSync("cluster.toml", config);
+    for (const host of hosts) {
+      writeFileSync(`node-${host}.toml`, config.replace("0.0.0.0:9700", `10.0.0.${host}:9700`));
+      const options = ["--id", host, "--config", `node-${host}.toml`, "--host-name", `node-${host}`];
+      for (const role of ["server", "meta"]) this.#spawnTandem(`${role}-${host}`, "--role", role, ...options);
+    }
+    await this.run("--timeout", "2m", "wait", "--ready");
+    this.#spawnTandem("sidecar", "--resp", SIDECAR_PORT, "--as", "app", "--host-name", "web-1");
   }
 
   startServer(id) {

@@ -12,7 +12,7 @@ const range = (count) => [...Array(count).keys()];
 function state(tick) {
   const now = Math.floor(Date.now() / 1000);
   const server = (index) => ({
-    server: index + 1, state: "up", health: index === 6 ? "dead" : "up", address: `${HTML}:4710`, zone: HTML, version: "<b>1</b>",
+    server: index + 1, host: `${HTML}-${index}`, state: "up", health: index === 6 ? "dead" : "up", address: `${HTML}:4710`, zone: HTML, version: "<b>1</b>",
     uptime_seconds: 90_000 + tick, primary_of: 41, secondary_of: 82, learner_of: 0, keys: 12e6 + tick, bytes: 3e11,
     requests_per_second: 100 * index + tick, space: { level: index > 97 ? "soft" : "ok", of: "disk", used: index * 9e9, capacity: 1e12 },
   });
@@ -22,14 +22,15 @@ function state(tick) {
     recovery: 20 - index, server: 7, primaries: 41, secondaries: 82, step: "done", finished_ms: [40, 900, 61e3, 62e3], started: null,
   });
   const sidecar = (index) => ({
-    host: `${HTML}-${index}`, address: HTML, user: HTML, identity: "client/shop", state: index === 2 ? "silent" : "up", version: "1",
+    host: `${HTML}-${index % 50}`, address: HTML, user: `${HTML}-${index}`, identity: "client/shop", state: index === 2 ? "silent" : "up", version: "1",
     uptime_seconds: tick, connections: 12_000, commands_per_second: 90_000 + tick, errors_per_minute: index,
     certificate: { days_left: index, warning: index < 30 ? "expires soon" : null },
   });
   return {
     sidecars: range(200).map(sidecar),
     name: HTML, cluster: HTML, version: "1", now, health: "warning", headline: `${HTML} ${tick}`, replicas: "all",
-    problems: range(30).map((id) => ({ id, severity: "warning", summary: `${HTML} ${tick}`, detail: HTML.repeat(9), remedy: `${HTML} \`${HTML}\`` })),
+    problems: range(30).map((id) => ({ id, severity: "warning", summary: `${HTML} ${tick}`, detail: HTML.repeat(9), remedy: `${HTML} \`${HTML}\``, runbook: HTML })),
+    tiles: Object.fromEntries(["servers", "metaservers", "key_sets", "tolerance"].map((name) => [name, { value: "1", note: "1 dead" }])),
     servers: range(100).map(server), sets: range(4096).map(set), events: range(300).map(event), recoveries: range(20).map(recovery),
     data: { keys: 12e8, bytes: 1e13, key_sets_unknown: 0 }, format: null, last_backup: "2020-01-01T00:00:00Z",
     last_scrub: "2020-01-01T00:00:00Z", repairs: { files: 12, ranges: 3400, diverged_ranges: 0 },
@@ -61,11 +62,14 @@ export async function checkLargeCluster(browser, files, screenshots) {
   }
   await window.shows("#set-legend", "4,055 healthy 41 under-replicated");
   await window.shows("#requests-chart .u-legend", /Reads ?\d/);
-  await window.inspect("large");
+  assert.equal((await window.texts("#sidecars tbody tr")).length, 50, "each host has one row");
+  await window.shows("#sidecars tbody tr", /-2 partly silent .* 36,000 /);
+  await window.inspect("large", 3 * PHONE.height);
   await tables(window);
   await updates(window, () => tick);
 
   await window.resize({ ...PHONE, isMobile: true, hasTouch: true }, "dark");
+  await window.openTab("Key sets");
   await window.shows("#hottest li", "Key set 4000");
   await window.page.tap("#hottest button");
   await window.shows("#set-detail", "Key set 4000: healthy; primary on server 1, secondaries on servers 2, 3");

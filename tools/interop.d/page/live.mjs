@@ -1,41 +1,40 @@
 // Goal: the console shows what happens to a real cluster.
 // Method: load, a kill, a drain, an invalid cluster.toml and two metaserver failovers.
 import assert from "node:assert/strict";
+import { hostname } from "node:os";
 
-import { ConsoleWindow, DESKTOP, HTML, PHONE, until } from "./browser.mjs";
+import { ConsoleWindow, HTML, PHONE, until } from "./browser.mjs";
 
 // All processes share one machine, and there is no backup.
-const HEALTHY = "At risk 64 key sets available, with all copies in sync · 3 problems";
+const HEALTHY = /^At risk One host has .* 64 key sets available, with all replicas in sync\. 2 more problems\.$/;
 const UNREACHABLE = "The metaserver does not answer";
 const STANDBY = "This metaserver is a standby";
 
-// `manual` is the path of the screenshot for the manual, or empty.
-export async function checkLiveCluster(browser, cluster, screenshots, manual) {
-  const zone = manual ? "eu-west-1c" : HTML;
-  await cluster.start(["eu-west-1a", "eu-west-1b", zone], !manual);
+export async function checkLiveCluster(browser, cluster, screenshots) {
+  await cluster.start(["eu-west-1a", "eu-west-1b", HTML]);
   await cluster.startLoad(`secret${HTML}`);
   const first = await ConsoleWindow.open(browser, cluster.consoleOf(1), screenshots);
   assert.match(first.response.headers()["content-security-policy"], /^default-src 'none'; script-src 'self';/);
 
-  await underLoad(first, zone);
+  await underLoad(first);
   await profile(browser, cluster, screenshots);
-  await kill(first, cluster, manual);
+  await kill(first, cluster);
   await drain(first, cluster);
   await graphs(first);
   await invalidFile(first, cluster);
   await failover(first, await ConsoleWindow.open(browser, cluster.consoleOf(2), screenshots), cluster);
 }
 
-async function underLoad(window, zone) {
+async function underLoad(window) {
   await window.shows("#health", HEALTHY);
   for (const figure of ["Servers 3 all up", /^Keys [1-9]/, /^Data [1-9]/, "Replicas 2", "Tolerated failures 0 hosts", "Last backup None", "1 active, 1 standby"]) {
     await window.shows("#summary div", figure);
   }
-  await window.shows("#servers tbody tr", `3 up 127.0.0.1:14764 ${zone} 0.`);
+  await window.shows("#servers tbody tr", `3 ${hostname()} up 127.0.0.1:14764 ${HTML} 0.`);
   await window.shows("#servers td:last-child", /^[1-9]/);
-  await window.shows("#storage li", /^Server 1 \d+% of 64 MiB memory/);
+  await window.shows("#storage li", /^Server 1 \S+ \d+% of 64 MiB memory/);
   await window.shows("#hottest li", /^Key set \d+ [1-9]/);
-  await window.shows("#sidecars tbody tr", /up 127\.0\.0\.1:14782 default as client\/app 0\.\S+ .* 1 [1-9]\d* 0 [\d,]+ days$/);
+  await window.shows("#sidecars tbody tr", /up 127\.0\.0\.1:14782 default 0\.\S+ .* 1 [1-9]\d* 0 [\d,]+ days$/);
   await window.shows("#profile-note", /^To see slow commands/);
   assert.doesNotMatch((await window.texts("#events li")).join(), /settings changed/);
   await window.shows("#identity", "Format 3");
@@ -55,7 +54,10 @@ async function profile(browser, cluster, screenshots) {
   assert.equal(window.page.url(), cluster.consoleOf(1), "the token leaves the address bar");
   await window.inspect("profile");
   await window.resize(PHONE, "light");
-  await window.shows("nav a", "Sidecars");
+  assert.deepEqual(await window.texts("#slow-commands"), [], "a phone shows one tab");
+  await window.openTab("Sidecars");
+  await window.shows("#slow-commands li", `secret${HTML}`);
+  assert.deepEqual(await window.texts("#servers"), [], "a phone shows one tab");
   await window.close();
 
   const stranger = await ConsoleWindow.open(browser, `${cluster.consoleOf(1)}#token=0123`, screenshots);
@@ -64,23 +66,17 @@ async function profile(browser, cluster, screenshots) {
   await stranger.close();
 }
 
-async function kill(window, cluster, manual) {
+async function kill(window, cluster) {
   const steps = () => window.page.$$eval("#recoveries > :first-child .steps li", (all) => all.map((it) => it.className).join());
-  // The graphs in the manual need some history.
-  if (manual) await new Promise((done) => setTimeout(done, 280_000));
   cluster.signal("server-1", "SIGKILL");
-  await window.shows("#health", /^Needs attention All key sets available; 4\d under-replicated/);
+  await window.shows("#health", /^Needs attention Server 1 on \S+ is dead: .* 64 key sets available, 4\d under-replicated/);
   await window.shows("#problems li", /Server 1 .* replicas missing.*tandem admin replace 1/);
-  await window.shows("#servers tbody tr", /^1 dead /);
+  await window.shows("#servers tbody tr", /^1 \S+ dead /);
   await window.shows("#events [data-category=failure]", "Server 1 failed");
   await window.shows("#events [data-category=failure]", /\d+ key sets failed over/);
   await until("the second step", steps, (it) => it === "done,current,pending,pending");
   const failures = await window.texts("#events [data-category=failure]");
   assert.ok(failures.length <= 10, `one failure has too many entries: ${failures}`);
-  if (manual) {
-    await window.resize({ ...DESKTOP, height: 1000 }, "light");
-    await window.page.screenshot({ path: manual });
-  }
   await window.inspect("kill");
 
   cluster.startServer(1);
@@ -92,7 +88,7 @@ async function kill(window, cluster, manual) {
 async function drain(window, cluster) {
   const recoveries = (await window.texts("#recoveries > li")).length;
   await cluster.run("--timeout", "2m", "admin", "drain", "3");
-  await window.shows("#servers tbody tr", /^3 leaving, empty /);
+  await window.shows("#servers tbody tr", /^3 \S+ leaving, empty /);
   await window.shows("#planned li", /^Drain .* done$/);
   await window.shows("#health", HEALTHY);
   await window.page.click("#event-filter [value=planned]");
@@ -134,8 +130,8 @@ async function failover(first, second, cluster) {
   cluster.signal("meta-1", "SIGSTOP");
   await first.shows("#health", new RegExp(`^${UNREACHABLE}.*last known state`));
   await first.inspect("unreachable");
-  await second.shows("#metaservers li", "Metaserver 2 active");
-  await second.shows("#problems li", /Metaserver 1 is not registered.*tandem --role meta --id 1/);
+  await second.shows("#metaservers li", /^Metaserver 2 \S+ active/);
+  await second.shows("#problems li", /Metaserver 1 .*is not registered.*tandem --role meta --id 1/);
   await second.shows("#events li", "This metaserver became active");
   await second.shows("#recoveries summary", "Server 1 failed");
   await second.inspect("failover");

@@ -1,7 +1,7 @@
 // Polls the metaserver, and shows whether the page is up to date.
 
 import { showHistory } from "./charts.js";
-import { byId, render } from "./dom.js";
+import { byId, h, render, withCode } from "./dom.js";
 import { showEvents } from "./events.js";
 import { clock } from "./format.js";
 import { showHottest, showKeySets } from "./key-sets.js";
@@ -9,6 +9,7 @@ import { showBanner, showOverview } from "./overview.js";
 import { showPlannedWork, showRecoveries } from "./recoveries.js";
 import { showServers, showStorage } from "./servers.js";
 import { showProfile, showSidecars } from "./sidecars.js";
+import { startTabs } from "./tabs.js";
 
 const STATE_INTERVAL_MS = 1000;
 const HISTORY_INTERVAL_MS = 5000;
@@ -51,14 +52,21 @@ const lastKnown = () => (latest ? ` Below is the last known state, from ${clock(
 function showUnreachable() {
   setConnection("unreachable", "critical", "Unreachable");
   showBanner("critical", "The metaserver does not answer", `The page keeps retrying.${lastKnown()}`,
-    "Running servers keep serving requests, but only an active metaserver repairs failures. Run `tandem status` to see " +
-    "whether a standby has taken over; otherwise start the metaserver.");
+    withCode("Run `tandem status`. It names the active metaserver, or says what is down and what to do. Do not stop any server."));
 }
 
-function showStandby() {
+// The hosts of a cluster usually serve the console on the same port.
+function consoleOn(host) {
+  const url = new URL("/", location);
+  url.hostname = host.includes(":") ? `[${host}]` : host;
+  return h("a", { href: url.href }, host);
+}
+
+function showStandby({ active_host: host }) {
   setConnection("standby", "neutral", "Standby");
   showBanner("neutral", "This metaserver is a standby", `The cluster appears here if it takes over.${lastKnown()}`,
-    "Open the console of the active metaserver, which `tandem status` names.");
+    host ? ["The active metaserver is on ", consoleOn(host), "."]
+      : withCode("Run `tandem status`. It names the active metaserver, or says why there is none."));
 }
 
 async function refreshState() {
@@ -67,7 +75,7 @@ async function refreshState() {
   if (!cluster) return;
   clearTimeout(silence);
   silence = null;
-  if (cluster.standby) return showStandby();
+  if (cluster.standby) return showStandby(cluster);
   // These scripts may not understand the data of an upgraded metaserver.
   if (latest && latest.version !== cluster.version) return location.reload();
   latest = cluster;
@@ -117,6 +125,7 @@ async function poll(refresh, interval) {
   }
 }
 
+startTabs();
 takeToken();
 poll(refreshProfile, PROFILE_INTERVAL_MS);
 poll(refreshHistory, HISTORY_INTERVAL_MS);

@@ -3,8 +3,6 @@
 import { byId, h, orNote, render } from "./dom.js";
 import { bytes, counted, number } from "./format.js";
 
-const STATES = ["healthy", "under-replicated", "unavailable", "lost", "damaged"];
-
 // Larger maps have small cells without numbers.
 const NUMBERED_MAX = 256;
 
@@ -69,16 +67,17 @@ function showMap() {
     "aria-selected": String(set === selected),
   }, isNumbered && set)));
   const entry = (kind, count, text) => h("li", { key: kind }, h("span", { class: `cell ${kind}` }), `${number(count)} ${text}`);
+  const states = new Set(["healthy", ...sets.map(([state]) => state).sort()]);
   const roles = server ? ["primary", "secondary"] : [];
   render(byId("set-legend"),
-    STATES.map((state) => entry(state, sets.filter((it) => it[0] === state).length, state)),
+    [...states].map((state) => entry(state, sets.filter((it) => it[0] === state).length, state)),
     roles.map((it) => entry(`healthy ${it}`, sets.filter((set) => role(set[1]) === it).length, `${it} on server ${server}`)));
 }
 
 export function showKeySets(cluster) {
   sets = cluster.sets;
   render(highlighted, h("option", { value: "" }, "All servers"),
-    cluster.servers.map(({ server }) => h("option", { key: server, value: server }, `Server ${server}`)));
+    cluster.servers.map(({ server, host }) => h("option", { key: server, value: server }, `Server ${server}`, host && ` on ${host}`)));
   showMap();
 }
 

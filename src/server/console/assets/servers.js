@@ -3,14 +3,14 @@
 import { byId, h, orNote, render, state } from "./dom.js";
 import { UNKNOWN, bytes, duration, number, quantity } from "./format.js";
 
-const SERVER_TONES = { up: "ok", suspected: "warning", dead: "critical", leaving: "planned" };
+const SERVER_TONES = { up: "ok", suspected: "warning", dead: "warning", stopped: "warning", expected: "warning", leaving: "planned" };
 const METASERVER_TONES = { active: "ok", standby: "neutral" };
 const SPACE_TONES = { soft: "warning", high: "warning", hard: "critical" };
 
 // Fewer servers need no filter.
 const FILTERED_MIN = 10;
 
-export const isRunning = (server) => ["up", "leaving"].includes(server.health);
+const isRunning = (server) => ["up", "leaving"].includes(server.health);
 
 const replicasOf = (server) => server.primary_of + server.secondary_of + server.learner_of;
 
@@ -19,22 +19,18 @@ function health(server) {
   return state(SERVER_TONES[server.health] ?? "neutral", server.health + note);
 }
 
-// The host name of cluster.toml, if there is one, and what it has resolved to.
-function address({ configured_address: configured, address }) {
-  return [...new Set([configured, address])].filter(Boolean).join(" ") || null;
-}
-
-// `value` orders a column. `format` shows a number, and `cell` replaces the value altogether.
+// `value` orders a column. `format` shows a number, and `cell` replaces the value altogether. A phone omits `minor` columns.
 const COLUMNS = [
   { title: "Server", value: (it) => it.server },
+  { title: "Host", value: (it) => it.host, wide: true },
   { title: "State", value: (it) => it.health, cell: health },
-  { title: "Address", value: address, wide: true },
-  { title: "Zone", value: (it) => it.zone, wide: true },
-  { title: "Version", value: (it) => it.version },
+  { title: "Address", value: (it) => it.address ?? it.configured_address, wide: true, minor: true },
+  { title: "Zone", value: (it) => it.zone, wide: true, minor: true },
+  { title: "Version", value: (it) => it.version, minor: true },
   { title: "Uptime", value: (it) => it.uptime_seconds, format: duration },
-  { title: "Primaries", value: (it) => it.primary_of, format: number },
+  { title: "Primaries", value: (it) => it.primary_of, format: number, minor: true },
   { title: "Replicas", value: replicasOf, format: number },
-  { title: "Keys", value: (it) => it.keys, format: quantity },
+  { title: "Keys", value: (it) => it.keys, format: quantity, minor: true },
   { title: "Data", value: (it) => it.bytes, format: bytes },
   { title: "Requests/s", value: (it) => it.requests_per_second, format: number },
 ];
@@ -57,7 +53,7 @@ function compare(first, second) {
   return (typeof a === "number" ? a - b : collator.compare(a, b)) * (order.descending ? -1 : 1);
 }
 
-const classOf = (column) => (column.format ? "number" : column.wide ? "wide" : null);
+const classOf = (column) => [column.format && "number", column.wide && "wide", column.minor && "minor"].filter(Boolean).join(" ");
 
 function heading(column) {
   const sort = order.column === column && (order.descending ? "descending" : "ascending");
@@ -88,16 +84,17 @@ export function showServers(cluster) {
   showTable();
   render(byId("metaservers"), cluster.metaservers.map((it) => h("li", { key: it.metaserver },
     h("b", {}, `Metaserver ${it.metaserver}`),
+    h("span", { title: it.address }, it.host ?? it.address),
     state(METASERVER_TONES[it.state] ?? "warning", it.state),
-    h("span", { class: "faint" }, it.address ?? "not in cluster.toml"))));
+    !it.address && h("span", { class: "faint" }, "not in cluster.toml"))));
 }
 
 const share = (space) => (space ? space.used / Math.max(space.capacity, 1) : -1);
 
-function usage({ label, space, note }) {
+function usage({ label, host, space, note }) {
   const used = space && `${Math.floor(share(space) * 100)}% of ${bytes(space.capacity)} ${space.of}`;
   return h("li", { key: label },
-    h("span", {}, label),
+    h("span", {}, label, host && h("span", { class: "faint" }, ` ${host}`)),
     h("span", { class: `bar ${SPACE_TONES[space?.level] ?? ""}`, "--share": Math.max(share(space), 0) }),
     h("span", { class: "faint" }, used ?? note));
 }
@@ -105,7 +102,7 @@ function usage({ label, space, note }) {
 export function showStorage(cluster) {
   const all = cluster.servers.map((it) => {
     const note = isRunning(it) && it.bytes != null ? `${bytes(it.bytes)}, no limit set` : "not reported";
-    return { label: `Server ${it.server}`, space: it.space, note };
+    return { label: `Server ${it.server}`, host: it.host, space: it.space, note };
   });
   // The local disk does not limit a metaserver whose state is in etcd.
   if (cluster.metaserver && !cluster.in_etcd) {

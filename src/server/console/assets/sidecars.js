@@ -3,33 +3,63 @@
 import { byId, h, orNote, render, state } from "./dom.js";
 import { UNKNOWN, bytes, counted, duration, milliseconds, moment, number } from "./format.js";
 
-function certificate({ certificate }) {
-  if (!certificate) return UNKNOWN;
-  const text = certificate.days_left < 0 ? "expired" : counted(certificate.days_left, "day");
-  return certificate.warning ? state("warning", text) : text;
+// A sidecar reports once for each of its users. The cells of a host's row receive all reports of that host.
+function byHost(reports) {
+  const hosts = new Map();
+  for (const report of reports) {
+    if (!hosts.has(report.host)) hosts.set(report.host, []);
+    hosts.get(report.host).push(report);
+  }
+  return [...hosts].map(([host, reports]) => ({ host, reports }));
+}
+
+// A cell lists this many names.
+const NAMES_MAX = 3;
+
+function names(all) {
+  const distinct = [...new Set(all)];
+  const rest = distinct.length > NAMES_MAX ? ` and ${number(distinct.length - NAMES_MAX)} more` : "";
+  return distinct.slice(0, NAMES_MAX).join(", ") + rest || UNKNOWN;
+}
+
+const running = (reports) => reports.filter((it) => it.state === "up");
+const sum = (field) => ({ reports }) => number(running(reports).reduce((total, it) => total + it[field], 0));
+const users = ({ reports }) => names(running(reports).filter((it) => it.connections > 0).map((it) => it.user));
+
+function health({ reports }) {
+  const up = running(reports).length;
+  return up === reports.length ? state("ok", "up") : state("neutral", up > 0 ? "partly silent" : "silent");
+}
+
+// The one that expires first.
+function certificate({ reports }) {
+  const [first] = reports.flatMap((it) => it.certificate ?? []).sort((a, b) => a.days_left - b.days_left);
+  if (!first) return UNKNOWN;
+  if (first.days_left < 0) return state("critical", "expired");
+  return first.warning ? state("warning", counted(first.days_left, "day")) : counted(first.days_left, "day");
 }
 
 const COLUMNS = [
-  { title: "State", cell: (it) => state(it.state === "up" ? "ok" : "warning", it.state) },
-  { title: "Address", cell: (it) => it.address, kind: "wide" },
-  { title: "User", cell: (it) => `${it.user} as ${it.identity}`, kind: "wide" },
-  { title: "Version", cell: (it) => it.version },
-  { title: "Uptime", cell: (it) => duration(it.uptime_seconds), kind: "number" },
-  { title: "Connections", cell: (it) => number(it.connections), kind: "number" },
-  { title: "Commands/s", cell: (it) => number(it.commands_per_second), kind: "number" },
-  { title: "Errors/min", cell: (it) => number(it.errors_per_minute), kind: "number" },
+  { title: "State", cell: health },
+  { title: "Address", cell: ({ reports }) => names(reports.map((it) => it.address)), kind: "wide minor" },
+  { title: "Connected users", cell: users, kind: "wide minor" },
+  { title: "Version", cell: ({ reports }) => names(reports.map((it) => it.version)), kind: "minor" },
+  { title: "Uptime", cell: ({ reports }) => duration(Math.max(...reports.map((it) => it.uptime_seconds))), kind: "number minor" },
+  { title: "Connections", cell: sum("connections"), kind: "number" },
+  { title: "Commands/s", cell: sum("commands_per_second"), kind: "number" },
+  { title: "Errors/min", cell: sum("errors_per_minute"), kind: "number" },
   { title: "Certificate", cell: certificate, kind: "number" },
 ];
 
 const NAMESPACE_COLUMNS = [
-  { title: "State", cell: (it) => (it.offline || it.full ? state("warning", it.offline ? "offline" : "full") : state("ok", "ok")) },
-  { title: "Key set", cell: (it) => (it.sharded ? "all" : number(it.key_set)), kind: "number" },
+  { title: "State", cell: (it) => (it.offline || it.full ? state("critical", it.offline ? "offline" : "full") : state("ok", "ok")) },
+  { title: "Key set", cell: (it) => (it.sharded ? "all" : number(it.key_set)), kind: "number minor" },
   { title: "Used", cell: (it) => bytes(it.bytes), kind: "number" },
   { title: "Size", cell: (it) => (it.bytes_max === null ? "no limit" : bytes(it.bytes_max)), kind: "number" },
-  { title: "Connections", cell: (it) => number(it.connections), kind: "number" },
+  { title: "Connections", cell: (it) => number(it.connections), kind: "number minor" },
   { title: "Commands/s", cell: (it) => number(it.commands_per_second), kind: "number" },
   { title: "Errors/min", cell: (it) => number(it.errors_per_minute), kind: "number" },
-  { title: "Slow/min", cell: (it) => number(it.slow_commands_per_minute), kind: "number" },
+  { title: "Slow/min", cell: (it) => number(it.slow_commands_per_minute), kind: "number minor" },
 ];
 
 function showTable(id, [first, field], columns, items) {
@@ -45,7 +75,7 @@ function showTable(id, [first, field], columns, items) {
 export function showSidecars({ sidecars = [], namespaces = [] }) {
   byId("sidecars-section").hidden = byId("sidecars-link").hidden = sidecars.length === 0;
   byId("namespaces-section").hidden = namespaces.length === 0;
-  showTable("sidecars", ["Host", "host"], COLUMNS, sidecars);
+  showTable("sidecars", ["Host", "host"], COLUMNS, byHost(sidecars));
   showTable("namespaces", ["Name", "name"], NAMESPACE_COLUMNS, namespaces);
 }
 

@@ -1,9 +1,13 @@
 //! The cluster's problems, each with its remedy.
 //!
 //! Every alert in `tools/monitoring/alerts.yml` that the active metaserver can observe has a
-//! problem here, with the action from `docs/monitoring.md`. Commands are enclosed in backticks.
+//! problem here, with the gist of its section in `docs/runbook.md`. Commands are enclosed in
+//! backticks.
 
+#[cfg(test)]
+mod banner_tests;
 mod integrity;
+mod kind;
 mod namespaces;
 mod reachability;
 mod servers;
@@ -15,20 +19,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_protocol::message::{
-    ClockOwner, ClockSkew, MetaserverState, Overview, SetLoss, ShortageAction,
+    ClockOwner, ClockSkew, Installation, MetaserverState, Overview, SetLoss, ShortageAction,
 };
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::status::ServerState;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::SetState;
 
+pub use self::kind::ProblemKind;
 use super::counted;
 use crate::safety::ETCD_REMEDY;
-use crate::status::hosts::{DownHost, start_metaserver};
+use crate::status::hosts::{DownHost, metaserver_name, remote_host, server_name, start_metaserver};
 use crate::status::{
     CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST,
-    STATE_LOST_REMEDY, expiry_warning, is_in_etcd, is_state_lost, last_backup, obstacles,
-    of_server, read_only_sets, unavailable_sets,
+    STATE_LOST_REMEDY, ToleratedFailures, expiry_warning, is_in_etcd, is_state_lost,
+    is_under_replicated, last_backup, obstacles, read_only_sets, unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -60,6 +65,7 @@ impl ProblemSeverity {
 
 #[derive(Debug)]
 pub struct Problem {
+    pub kind: ProblemKind,
     /// Identifies the problem while its text changes.
     pub id: String,
     pub severity: ProblemSeverity,
@@ -70,13 +76,35 @@ pub struct Problem {
 }
 
 impl Problem {
-    fn warning(id: impl Into<String>, summary: String, remedy: impl Into<String>) -> Problem {
+    fn warning(
+        kind: ProblemKind,
+        id: impl Into<String>,
+        summary: String,
+        remedy: impl Into<String>,
+    ) -> Problem {
         let (id, severity, remedy) = (id.into(), ProblemSeverity::Warning, remedy.into());
-        Problem { id, severity, summary, detail: None, remedy }
+        Problem { kind, id, severity, summary, detail: None, remedy }
     }
 
-    fn critical(id: impl Into<String>, summary: String, remedy: impl Into<String>) -> Problem {
-        Problem { severity: ProblemSeverity::Critical, ..Problem::warning(id, summary, remedy) }
+    fn critical(
+        kind: ProblemKind,
+        id: impl Into<String>,
+        summary: String,
+        remedy: impl Into<String>,
+    ) -> Problem {
+        Problem {
+            severity: ProblemSeverity::Critical,
+            ..Problem::warning(kind, id, summary, remedy)
+        }
+    }
+
+    fn risk(kind: ProblemKind, id: &str, summary: String, remedy: &str) -> Problem {
+        Problem { severity: ProblemSeverity::Risk, ..Problem::warning(kind, id, summary, remedy) }
+    }
+
+    /// The summary without its later sentences, such as a countdown.
+    pub fn first_sentence(&self) -> &str {
+        self.summary.find(". ").map_or(&self.summary, |end| &self.summary[..=end])
     }
 }
 
@@ -85,7 +113,12 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     if is_state_lost(overview) {
         // Every other problem would be derived from the empty state.
         let summary = format!("The cluster has no metaserver: {STATE_LOST}.");
-        return vec![Problem::critical("state-lost", summary, STATE_LOST_REMEDY)];
+        return vec![Problem::critical(
+            ProblemKind::StateLost,
+            "state-lost",
+            summary,
+            STATE_LOST_REMEDY,
+        )];
     }
     let hosts = DownHost::find(overview);
     let mut found = Vec::new();
@@ -104,44 +137,64 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(overview.clock_skews.iter().filter_map(clock_skew));
     found.extend(settings(overview));
     found.extend(old_backup(overview, now));
-    found.extend(DeploymentRisk::find(overview).into_iter().map(|risk| Problem {
-        severity: ProblemSeverity::Risk,
-        ..Problem::warning(risk.name, risk.summary, risk.remedy)
-    }));
-    found.sort_by_key(|it| Reverse(it.severity));
+    found.extend(DeploymentRisk::find(overview).into_iter().map(risk));
+    // These two have no known cause, and appear only if no other problem explains them.
+    if !found.iter().any(|it| explains_missing_replicas(it.kind)) {
+        found.extend(under_replicated(overview));
+    }
+    if !found.iter().any(|it| explains_no_tolerance(it.kind)) {
+        found.extend(no_failure_tolerated(overview));
+    }
+    found.sort_by_key(|it| (Reverse(it.severity), it.kind));
     found
 }
 
-/// The state of the key sets in one sentence.
-pub fn headline(overview: &Overview) -> String {
-    let sets = &overview.status.sets;
-    let all = counted(sets.len(), "key set");
-    let unavailable = unavailable_sets(overview).count();
-    let short = sets.iter().filter(|it| crate::status::is_under_replicated(overview, it)).count();
-    let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
-    let read_only = read_only_sets(overview).len();
-    let damaged = crate::status::integrity::failing_sets(overview).len();
-    let is_full =
-        |id| of_server(&overview.spaces, id).is_some_and(|it| it.level == SpaceLevel::Hard);
-    let configurations = sets.iter().filter_map(|it| it.configuration.as_ref());
-    let full = configurations.filter(|it| it.members().any(|it| is_full(it.server))).count();
-    if sets.is_empty() {
-        "The cluster has no key sets yet".to_owned()
-    } else if unavailable > 0 {
-        format!("{unavailable} of {all} unavailable")
-    } else if damaged > 0 {
-        format!("{damaged} of {all} with damaged keys")
-    } else if with_losses > 0 {
-        format!("{} lost acknowledged writes", counted(with_losses, "key set"))
-    } else if read_only > 0 {
-        format!("{read_only} of {all} read-only")
-    } else if full > 0 {
-        format!("{full} of {all} on a full server: writes that add data are rejected")
-    } else if short > 0 {
-        format!("All key sets available; {short} under-replicated")
-    } else {
-        format!("{all} available, with all copies in sync")
-    }
+fn explains_missing_replicas(kind: ProblemKind) -> bool {
+    matches!(
+        kind,
+        ProblemKind::NotInitialized
+            | ProblemKind::KeySetsLost
+            | ProblemKind::KeySetsUnavailable
+            | ProblemKind::KeySetsReadOnly
+            | ProblemKind::HostDown
+            | ProblemKind::ServerDown
+            | ProblemKind::RepairBlocked
+            | ProblemKind::Rebuilding
+            | ProblemKind::UnderReplicated
+    )
+}
+
+fn explains_no_tolerance(kind: ProblemKind) -> bool {
+    explains_missing_replicas(kind)
+        || matches!(
+            kind,
+            ProblemKind::MetaserverMissing | ProblemKind::StandbysUnknown | ProblemKind::Placement
+        )
+}
+
+fn under_replicated(overview: &Overview) -> Option<Problem> {
+    let sets = overview.status.sets.iter().filter(|it| is_under_replicated(overview, it));
+    let sets = Vec::from_iter(sets.map(|it| it.set));
+    let summary = format!("Replicas of {} are missing.", listed(&sets));
+    let remedy = "Do not stop a server. If no rebuild starts, check the metaserver's log.";
+    let kind = ProblemKind::UnderReplicated;
+    (!sets.is_empty()).then(|| Problem::warning(kind, "under-replicated", summary, remedy))
+}
+
+fn no_failure_tolerated(overview: &Overview) -> Option<Problem> {
+    let summary = "The failure of one host would stop writes or failover.".to_owned();
+    let remedy = "Keep more `replicas` than `min_write_copies`, and run three metaservers.";
+    let problem = Problem::risk(ProblemKind::NoFailureTolerated, "tolerance", summary, remedy);
+    (ToleratedFailures::of(overview)?.hosts == 0).then_some(problem)
+}
+
+fn risk(DeploymentRisk { name, summary, remedy }: DeploymentRisk) -> Problem {
+    let kind = match name {
+        "no-backup" => ProblemKind::NoBackup,
+        "channel-databases-differ" => ProblemKind::ChannelMismatch,
+        _ => ProblemKind::Placement,
+    };
+    Problem::risk(kind, name, summary, remedy)
 }
 
 fn listed(sets: &[KeySet]) -> String {
@@ -156,7 +209,12 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
     let sets = &overview.status.sets;
     if sets.iter().all(|it| it.state == SetState::Unborn) {
         let remedy = "Start the servers. The metaserver creates the key sets when they register.";
-        return Some(Problem::warning("unborn", "The cluster is not initialized.".into(), remedy));
+        return Some(Problem::warning(
+            ProblemKind::NotInitialized,
+            "unborn",
+            "The cluster is not initialized.".into(),
+            remedy,
+        ));
     }
     let closed = unavailable_sets(overview).filter(|it| it.state != SetState::Lost);
     let closed: Vec<KeySet> = closed.map(|it| it.set).collect();
@@ -165,7 +223,7 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
     let is_up =
         |id| overview.status.servers.iter().any(|it| it.id == id && it.state == ServerState::Up);
     let awaited = awaited.filter(|it| !is_up(it.server));
-    let awaited: Vec<String> = awaited.map(|it| it.server.0.to_string()).collect();
+    let awaited: Vec<String> = awaited.map(|it| server_name(overview, it.server)).collect();
     let remedy = if awaited.is_empty() {
         "Wait for the failover. If it does not complete, check that the servers can reach each \
          other and the metaserver."
@@ -174,19 +232,23 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
         format!("Start server {} with its state directory intact.", awaited.join(" or "))
     };
     let summary = format!("No primary serves {}.", listed(&closed));
-    (!closed.is_empty()).then(|| Problem::critical("unavailable", summary, remedy))
+    (!closed.is_empty())
+        .then(|| Problem::critical(ProblemKind::KeySetsUnavailable, "unavailable", summary, remedy))
 }
 
 fn read_only(overview: &Overview) -> Option<Problem> {
     let sets = read_only_sets(overview);
     let summary = format!("Writes to {} are rejected: too few replicas are left.", listed(&sets));
     let remedy = format!("Restore {READ_ONLY_REMEDY}.");
-    (!sets.is_empty()).then(|| Problem::critical("read-only", summary, remedy))
+    (!sets.is_empty())
+        .then(|| Problem::critical(ProblemKind::KeySetsReadOnly, "read-only", summary, remedy))
 }
 
 fn lost_key_sets(overview: &Overview) -> Option<Problem> {
     let lost = || overview.losses.iter().filter(|it| it.lost);
-    let sets: Vec<KeySet> = lost().map(|it| it.set).collect();
+    let marked = overview.status.sets.iter().filter(|it| it.state == SetState::Lost);
+    let sets = BTreeSet::from_iter(lost().map(|it| it.set).chain(marked.map(|it| it.set)));
+    let sets = Vec::from_iter(sets);
     let holders: BTreeSet<u16> = lost().flat_map(|it| &it.copies).map(|it| it.0.0).collect();
     let remedy = match holders.first() {
         Some(server) => format!(
@@ -201,7 +263,7 @@ fn lost_key_sets(overview: &Overview) -> Option<Problem> {
             .to_owned(),
     };
     let summary = format!("No current replica of {} is left.", listed(&sets));
-    (!sets.is_empty()).then(|| Problem::critical("lost", summary, remedy))
+    (!sets.is_empty()).then(|| Problem::critical(ProblemKind::KeySetsLost, "lost", summary, remedy))
 }
 
 fn lost_writes(losses: &[SetLoss]) -> Option<Problem> {
@@ -209,7 +271,8 @@ fn lost_writes(losses: &[SetLoss]) -> Option<Problem> {
     let summary = format!("Acknowledged writes to {} were lost.", listed(&sets));
     let remedy = "`tandem status` lists the lost range. Restore the data if you can, then run \
                   `tandem admin accept-loss --all`.";
-    (!sets.is_empty()).then(|| Problem::critical("lost-writes", summary, remedy))
+    (!sets.is_empty())
+        .then(|| Problem::critical(ProblemKind::WritesLost, "lost-writes", summary, remedy))
 }
 
 fn metaserver_space(overview: &Overview) -> Option<Problem> {
@@ -217,16 +280,19 @@ fn metaserver_space(overview: &Overview) -> Option<Problem> {
     let (id, directory) = ("metaserver-space", &own.directory);
     match (own.waits, is_in_etcd(overview)) {
         (true, true) => Some(Problem::critical(
+            ProblemKind::MetaserverSpace,
             id,
             "etcd is full, so no key set can fail over.".to_owned(),
             format!("Do not stop any server. First {ETCD_REMEDY}."),
         )),
         (true, false) => Some(Problem::critical(
+            ProblemKind::MetaserverSpace,
             id,
             "The metaserver's disk is full, so no key set can fail over.".to_owned(),
             format!("Do not stop any server. Free space in {directory}."),
         )),
         (false, false) if own.space.level != SpaceLevel::Ok => Some(Problem::warning(
+            ProblemKind::MetaserverSpace,
             id,
             format!("The metaserver's disk is {}% full.", own.space.per_mille() / 10),
             format!("Free space in {directory}."),
@@ -239,7 +305,9 @@ fn blocked_transactions(overview: &Overview) -> Option<Problem> {
     let sets: Vec<KeySet> = overview.transactions.as_ref()?.blocked.keys().copied().collect();
     let summary = format!("Keys are locked by transactions that wait for {}.", listed(&sets));
     let remedy = "Make the key sets available. The locks are then released automatically.";
-    (!sets.is_empty()).then(|| Problem::warning("transactions", summary, remedy))
+    (!sets.is_empty()).then(|| {
+        Problem::warning(ProblemKind::TransactionsBlocked, "transactions", summary, remedy)
+    })
 }
 
 /// The metaservers of `hosts` have no problem of their own.
@@ -249,25 +317,47 @@ fn standbys(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
     let missing = with(MetaserverState::Missing).filter(|it| is_alone(it.id)).map(|it| {
         let id = it.id;
         let start = start_metaserver(overview, id, it.address.as_deref());
+        let name = metaserver_name(overview, it);
         if overview.majority.is_some() {
             let summary =
-                format!("Metaserver {id} is unreachable or not up to date, and cannot vote.");
+                format!("Metaserver {name} is unreachable or not up to date, and cannot vote.");
+            let host = it.address.as_deref().and_then(remote_host);
+            let host = host.filter(|_| overview.deployment.installation == Installation::Setup);
+            let replace = host.map(|host| {
+                format!(" If the host is lost, run `tandem setup --replace {host}=NEW_HOST`.")
+            });
+            let replace = replace.unwrap_or_default();
             let remedy = format!(
                 "{start}, or check its log. If its disk is lost, start it with an empty state \
-                 directory."
+                 directory.{replace}"
             );
-            return Problem::warning(format!("metaserver-{id}"), summary, remedy);
+            return Problem::warning(
+                ProblemKind::MetaserverMissing,
+                format!("metaserver-{id}"),
+                summary,
+                remedy,
+            );
         }
-        let summary = format!("Metaserver {id} is not registered in etcd, and cannot take over.");
+        let summary = format!("Metaserver {name} is not registered in etcd, and cannot take over.");
         let remedy = format!(
             "{start}, or check its log for etcd errors. If it is permanently gone, delete it \
              from cluster.toml."
         );
-        Problem::warning(format!("metaserver-{id}"), summary, remedy)
+        Problem::warning(
+            ProblemKind::MetaserverMissing,
+            format!("metaserver-{id}"),
+            summary,
+            remedy,
+        )
     });
     let unknown = with(MetaserverState::Unknown).next().map(|_| {
         let summary = "The active metaserver cannot read the standbys from etcd.".to_owned();
-        Problem::warning("etcd", summary, "Check etcd's health, and the metaserver's log.")
+        Problem::warning(
+            ProblemKind::StandbysUnknown,
+            "etcd",
+            summary,
+            "Check etcd's health, and the metaserver's log.",
+        )
     });
     missing.chain(unknown).collect()
 }
@@ -280,6 +370,13 @@ fn certificates(overview: &Overview, now: i64) -> Vec<Problem> {
     for (_, validity) in expiry.processes() {
         let (own, authority) = expiry.days(validity);
         if let Some(remedy) = expiry_warning(own, authority) {
+            let is_ca_valid = expiry_warning(i64::MAX, authority).is_none();
+            let remedy = match overview.deployment.installation {
+                Installation::Setup if is_ca_valid => {
+                    "Run `tandem setup --renew`, and then every bundle"
+                }
+                _ => remedy,
+            };
             days_by_remedy.entry(remedy).or_default().push(own.min(authority.unwrap_or(own)));
         }
     }
@@ -289,9 +386,19 @@ fn certificates(overview: &Overview, now: i64) -> Vec<Problem> {
         match usize::try_from(days.into_iter().min().unwrap_or(0)) {
             Ok(left) => {
                 let left = counted(left, "day");
-                Problem::warning(id, format!("{all} will expire, starting in {left}."), remedy)
+                Problem::warning(
+                    ProblemKind::Certificate,
+                    id,
+                    format!("{all} will expire, starting in {left}."),
+                    remedy,
+                )
             }
-            Err(_) => Problem::critical(id, "A certificate has expired.".to_owned(), remedy),
+            Err(_) => Problem::critical(
+                ProblemKind::Certificate,
+                id,
+                "A certificate has expired.".to_owned(),
+                remedy,
+            ),
         }
     };
     days_by_remedy.into_iter().map(problem).collect()
@@ -303,7 +410,8 @@ fn clock_skew(skew: &ClockSkew) -> Option<Problem> {
         ClockOwner::ActiveMetaserver => "clock-metaserver".to_owned(),
     };
     let summary = format!("The clocks disagree: {skew}.");
-    skew.is_excessive().then(|| Problem::warning(id, summary, CLOCK_SKEW_REMEDY))
+    skew.is_excessive()
+        .then(|| Problem::warning(ProblemKind::ClockSkew, id, summary, CLOCK_SKEW_REMEDY))
 }
 
 fn settings(overview: &Overview) -> Option<Problem> {
@@ -316,7 +424,10 @@ fn settings(overview: &Overview) -> Option<Problem> {
         );
         let remedy = "Correct the file. The metaserver reloads it automatically.";
         let detail = status.file_error.clone();
-        return Some(Problem { detail, ..Problem::warning("settings", summary, remedy) });
+        return Some(Problem {
+            detail,
+            ..Problem::warning(ProblemKind::Settings, "settings", summary, remedy)
+        });
     }
     let summary = format!(
         "The metaserver's cluster.toml differs from version {version} of the settings, which is \
@@ -324,12 +435,14 @@ fn settings(overview: &Overview) -> Option<Problem> {
     );
     let remedy = "List the differences with `tandem admin config diff FILE`. Then run `tandem \
                   admin config apply FILE`, or make the same changes in the file.";
-    (status.file_differences > 0).then(|| Problem::warning("settings", summary, remedy))
+    (status.file_differences > 0)
+        .then(|| Problem::warning(ProblemKind::Settings, "settings", summary, remedy))
 }
 
 fn old_backup(overview: &Overview, now: i64) -> Option<Problem> {
     let age = now - last_backup(overview)?.unix_timestamp();
     let summary = format!("The last backup is {} days old.", age / DAY_SECONDS);
     let remedy = "Run `tandem admin backup`, or check why the archive is not being written.";
-    (age > BACKUP_AGE_MAX_SECONDS).then(|| Problem::warning("backup", summary, remedy))
+    (age > BACKUP_AGE_MAX_SECONDS)
+        .then(|| Problem::warning(ProblemKind::BackupOld, "backup", summary, remedy))
 }

@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::{NamespaceStatus, Overview};
 
-use super::Problem;
+use super::{Problem, ProblemKind};
 
 /// A problem names this many.
 const NAMES_MAX: usize = 5;
@@ -17,12 +17,12 @@ pub(super) fn find(overview: &Overview) -> impl Iterator<Item = Problem> {
     let full = names(|it| it.size.fills(&it.options)).map(|names| {
         let summary = format!("Full namespaces refuse writes that add data: {names}.");
         let remedy = "Delete keys, or run `tandem namespace set NAME --size SIZE`.";
-        Problem::critical("namespace-full", summary, remedy)
+        Problem::critical(ProblemKind::NamespaceFull, "namespace-full", summary, remedy)
     });
     let offline = names(|it| it.options.is_offline).map(|names| {
         let summary = format!("Namespaces are offline while they are resharded: {names}.");
         let remedy = "If `tandem namespace reshard` has been interrupted, run it again.";
-        Problem::critical("namespace-offline", summary, remedy)
+        Problem::critical(ProblemKind::NamespaceOffline, "namespace-offline", summary, remedy)
     });
     full.into_iter().chain(offline)
 }

@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::{Overview, UnreachableServer};
 
-use super::Problem;
+use super::{Problem, ProblemKind};
 use crate::status::reachability::{UNREACHABLE_REMEDY, affects_most_sidecars, describe};
 
 pub fn find(overview: &Overview) -> impl Iterator<Item = Problem> {
@@ -12,9 +12,9 @@ pub fn find(overview: &Overview) -> impl Iterator<Item = Problem> {
 fn problem(server: &UnreachableServer) -> Problem {
     let id = format!("unreachable-{}", server.worker.server.0);
     if affects_most_sidecars(server) {
-        Problem::critical(id, describe(server), UNREACHABLE_REMEDY)
+        Problem::critical(ProblemKind::ServerUnreachable, id, describe(server), UNREACHABLE_REMEDY)
     } else {
-        Problem::warning(id, describe(server), UNREACHABLE_REMEDY)
+        Problem::warning(ProblemKind::ServerUnreachable, id, describe(server), UNREACHABLE_REMEDY)
     }
 }
 

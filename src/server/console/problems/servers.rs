@@ -5,9 +5,9 @@ use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::Problem;
+use super::{Problem, ProblemKind};
 use crate::console::counted;
-use crate::status::hosts::{DownHost, start_server};
+use crate::status::hosts::{DownHost, server_host_name, server_name, start_server};
 use crate::status::{ServerCondition, ServerSummary, is_under_replicated, obstacles, resource};
 
 /// The servers of `hosts` have no problem of their own.
@@ -18,7 +18,9 @@ pub fn find(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
     found.extend(servers.filter_map(|server| down(overview, server)));
     found.extend(obstacles::unexplained(overview).map(blocked));
     found.extend(rebuilding(overview));
-    found.extend(overview.spaces.iter().filter_map(|(server, usage)| space(*server, usage)));
+    found.extend(
+        overview.spaces.iter().filter_map(|(server, usage)| space(overview, *server, usage)),
+    );
     found
 }
 
@@ -61,10 +63,18 @@ impl MissingReplicas {
 }
 
 fn down_host(overview: &Overview, host: &DownHost) -> Problem {
-    let summary = MissingReplicas::of(overview, &host.servers).summary(&host.summary());
+    // `cluster.toml` may list the host by its IP address.
+    let mut names = host.servers.iter().filter_map(|&server| server_host_name(overview, server));
+    let other_name = names.find(|&name| name != host.name);
+    let name = other_name.map_or(host.name.to_owned(), |name| format!("{name} at {}", host.name));
+    let failure = DownHost { name: &name, ..host.clone() }.summary();
+    let summary = MissingReplicas::of(overview, &host.servers).summary(&failure);
     let detail = host.servers.iter().find_map(|&server| last_exit(overview, server));
     let id = format!("host-{}", host.name);
-    Problem { detail, ..Problem::warning(id, summary, host.remedy(overview)) }
+    Problem {
+        detail,
+        ..Problem::warning(ProblemKind::HostDown, id, summary, host.remedy(overview))
+    }
 }
 
 /// A server that is not running, with the consequence for its replicas.
@@ -88,9 +98,12 @@ fn down(overview: &Overview, server: &ServerStatus) -> Option<Problem> {
     } else {
         format!("{start}. To decommission it, run `tandem admin remove {id}`.")
     };
-    let summary = missing.summary(&format!("Server {id} {state}"));
+    let summary = missing.summary(&format!("Server {} {state}", server_name(overview, server.id)));
     let detail = last_exit(overview, server.id);
-    Some(Problem { detail, ..Problem::warning(format!("server-{id}"), summary, remedy) })
+    Some(Problem {
+        detail,
+        ..Problem::warning(ProblemKind::ServerDown, format!("server-{id}"), summary, remedy)
+    })
 }
 
 fn last_exit(overview: &Overview, server: ServerId) -> Option<String> {
@@ -105,7 +118,7 @@ fn blocked(blocked: &BlockedKeySets) -> Problem {
     let servers = blocked.obstacle.servers().into_iter().map(|id| format!("-{}", id.0));
     let id = format!("{}{}", blocked.obstacle.name(), servers.collect::<String>());
     let (summary, remedy) = obstacles::describe(blocked);
-    Problem::warning(id, summary, remedy)
+    Problem::warning(ProblemKind::RepairBlocked, id, summary, remedy)
 }
 
 /// Copies that restore redundancy. A copy for a fully replicated key set is planned work.
@@ -120,12 +133,13 @@ fn rebuilding(overview: &Overview) -> Option<Problem> {
         copies.filter(is_short).filter(|&&set| !obstacles::is_blocked(overview, set)).count();
     let summary = format!("Rebuilding {}.", counted(count, "replica"));
     let remedy = "No action is needed. Do not stop a server until `tandem wait --ready` returns.";
-    (count > 0).then(|| Problem::warning("rebuilding", summary, remedy))
+    (count > 0).then(|| Problem::warning(ProblemKind::Rebuilding, "rebuilding", summary, remedy))
 }
 
-fn space(server: ServerId, usage: &SpaceUsage) -> Option<Problem> {
-    let (server, percent, of) = (server.0, usage.per_mille() / 10, resource(usage.of));
-    let id = format!("space-{server}");
+fn space(overview: &Overview, server: ServerId, usage: &SpaceUsage) -> Option<Problem> {
+    let id = format!("space-{}", server.0);
+    let server = server_name(overview, server);
+    let (percent, of) = (usage.per_mille() / 10, resource(usage.of));
     let used = format!("Server {server} has used {percent}% of its {of}");
     let remedy = match usage.of {
         Resource::Disk => "Free or add disk space, delete keys, or add a server.",
@@ -133,11 +147,17 @@ fn space(server: ServerId, usage: &SpaceUsage) -> Option<Problem> {
     };
     match usage.level {
         SpaceLevel::Ok => None,
-        SpaceLevel::Soft => Some(Problem::warning(id, format!("{used}."), remedy)),
-        SpaceLevel::High => {
-            Some(Problem::warning(id, format!("{used}, and accepts no new replicas."), remedy))
+        SpaceLevel::Soft => {
+            Some(Problem::warning(ProblemKind::ServerSpace, id, format!("{used}."), remedy))
         }
+        SpaceLevel::High => Some(Problem::warning(
+            ProblemKind::ServerSpace,
+            id,
+            format!("{used}, and accepts no new replicas."),
+            remedy,
+        )),
         SpaceLevel::Hard => Some(Problem::critical(
+            ProblemKind::ServerSpace,
             id,
             format!("{used}, and rejects writes that add data."),
             remedy,

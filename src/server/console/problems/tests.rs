@@ -16,9 +16,9 @@ use tandem_replication::worker::harness::configuration;
 use super::ProblemSeverity::{Critical, Warning};
 use super::*;
 
-const NOW: i64 = 1_800_000_000;
+pub(super) const NOW: i64 = 1_800_000_000;
 
-fn healthy() -> Overview {
+pub(super) fn healthy() -> Overview {
     let server = ServerStatus {
         id: ServerId(2),
         incarnation: Incarnation(1),
@@ -34,44 +34,44 @@ fn healthy() -> Overview {
     Overview { status, ..Overview::default() }
 }
 
-fn lack(overview: &mut Overview, next: ShortageAction) {
+pub(super) fn lack(overview: &mut Overview, next: ShortageAction) {
     overview.shortages = vec![ReplicaShortage { server: ServerId(2), sets: vec![KeySet(0)], next }];
 }
 
-fn kill(overview: &mut Overview, next: ShortageAction) {
+pub(super) fn kill(overview: &mut Overview, next: ShortageAction) {
     overview.status.servers[0].state = ServerState::Dead;
     overview.status.sets[0].redundant = false;
     overview.status.sets[0].open = next != ShortageAction::Waited;
     lack(overview, next);
 }
 
-fn usage(level: SpaceLevel) -> SpaceUsage {
+pub(super) fn usage(level: SpaceLevel) -> SpaceUsage {
     SpaceUsage { level, of: Resource::Disk, used: 96, capacity: 100 }
 }
 
-fn loss(lost: bool, gone: Option<LostOps>) -> Vec<SetLoss> {
+pub(super) fn loss(lost: bool, gone: Option<LostOps>) -> Vec<SetLoss> {
     vec![SetLoss { set: KeySet(0), lost, committed: Op(0), copies: Vec::new(), gone }]
 }
 
-fn certificate(days: i64) -> Option<CredentialsReport> {
+pub(super) fn certificate(days: i64) -> Option<CredentialsReport> {
     let ends = NOW + days * 86_400;
     let metaserver = CertificateValidity { ends, authority_ends: None, authorities: 1 };
     Some(CredentialsReport { metaserver, servers: Vec::new() })
 }
 
-fn backup(days_ago: i64) -> Option<ClusterDetails> {
+pub(super) fn backup(days_ago: i64) -> Option<ClusterDetails> {
     let last_backup = (NOW - days_ago * DAY_SECONDS).try_into().ok();
     Some(ClusterDetails { replicas: 1, last_backup, ..ClusterDetails::default() })
 }
 
-fn scrubbed(overview: &mut Overview) -> &mut IntegrityReport {
+pub(super) fn scrubbed(overview: &mut Overview) -> &mut IntegrityReport {
     let (interval, last_scrub) = (Span::from_millis(1_000), Some(NOW));
     overview.integrity =
         vec![(ServerId(2), IntegrityReport { interval, last_scrub, ..Default::default() })];
     &mut overview.integrity[0].1
 }
 
-fn damage(is_repairing: bool) -> Vec<DamagedReplica> {
+pub(super) fn damage(is_repairing: bool) -> Vec<DamagedReplica> {
     let (set, ranges) = (KeySet(0), Vec::new());
     vec![DamagedReplica { set, is_primary: true, is_repairing, range_count: 1, ranges }]
 }
@@ -85,13 +85,12 @@ fn a_healthy_cluster_and_planned_moves_are_no_problem() {
     scrubbed(&mut overview);
     let found = find(&overview, NOW);
     assert!(found.is_empty(), "{found:?}");
-    assert_eq!(headline(&overview), "1 key set available, with all copies in sync");
 }
 
 #[test]
 fn each_fault_has_its_remedy() {
     type Fault = fn(&mut Overview);
-    let cases: [(Fault, ProblemSeverity, &str); 21] = [
+    let cases: [(Fault, ProblemSeverity, &str); 22] = [
         (|it| scrubbed(it).damage = damage(false), Critical, "--discard-damaged"),
         (|it| scrubbed(it).damage = damage(true), Warning, "`tandem admin drain 2`"),
         (|it| scrubbed(it).last_repair = Some(NOW - 60), Warning, "Check the disk"),
@@ -164,6 +163,14 @@ fn each_fault_has_its_remedy() {
             "locks are then released",
         ),
         (|it| it.certificates = certificate(3), Warning, "tandem-certs"),
+        (
+            |it| {
+                it.certificates = certificate(3);
+                it.deployment.installation = Installation::Setup;
+            },
+            Warning,
+            "`tandem setup --renew`",
+        ),
         (|it| it.certificates = certificate(-3), Critical, "tandem-certs"),
         (
             |it| {
@@ -203,10 +210,8 @@ fn a_backup_is_old_after_two_days() {
 fn a_paused_key_set_is_no_problem() {
     let mut overview = healthy();
     overview.status.sets[0].open = false;
-    assert_eq!(headline(&overview), "1 of 1 key set unavailable");
     assert_eq!(find(&overview, NOW)[0].severity, Critical);
     overview.paused_sets = vec![KeySet(0)];
-    assert_eq!(headline(&overview), headline(&healthy()));
     assert!(find(&overview, NOW).is_empty());
 }
 
@@ -270,12 +275,4 @@ fn a_dead_host_is_one_problem_with_the_remedy_of_its_installation() {
     overview.status = healthy().status;
     let remedy = &find(&overview, NOW)[0].remedy;
     assert!(remedy.starts_with("Run `systemctl start tandem-meta` on node-2"), "{remedy}");
-}
-
-#[test]
-fn the_headline_shows_rejected_writes() {
-    let mut overview = healthy();
-    overview.status.sets[0].configuration = Some(configuration(1, 2, &[]));
-    overview.spaces = vec![(ServerId(2), usage(SpaceLevel::Hard))];
-    assert!(headline(&overview).starts_with("1 of 1 key set on a full server"));
 }

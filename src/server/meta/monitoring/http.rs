@@ -116,7 +116,10 @@ impl MetricsSource for MetaMetricsSource {
     async fn console(&self) -> Option<Bytes> {
         match self.0.get() {
             Some(cluster) => cluster.console().await,
-            None => Some(console::json::standby().to_string().into()),
+            None => {
+                let active = self.2.active_address();
+                Some(console::json::standby(active.as_deref()).to_string().into())
+            }
         }
     }
 

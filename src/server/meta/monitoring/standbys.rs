@@ -65,6 +65,8 @@ struct StandbyTrackerState {
     reported: BTreeMap<u16, VoterProcess>,
     /// The host from which this standby hears the active metaserver of the majority store.
     active_host: Option<IpAddr>,
+    /// The reachable metaserver of the majority store that reports to be active.
+    active_id: Option<u16>,
 }
 
 impl StandbyTracker {
@@ -93,6 +95,7 @@ impl StandbyTracker {
             zones: config.metaserver_zones().clone(),
             reported: BTreeMap::new(),
             active_host: None,
+            active_id: None,
         }));
         let book = Some(Arc::new(AddressBook::new(config)));
         let tracker = StandbyTracker { known: Some(known.clone()), sole_location: None, book };
@@ -138,12 +141,20 @@ impl StandbyTracker {
             voters: voters.iter().flat_map(|it| it.current.keys()).map(|id| id.0).collect(),
             witnesses: witnesses.map(|report| report.from.0).collect(),
         });
+        let active = reports.iter().find(|report| report.role == ElectionRole::Active);
+        known.active_id = active.map(|report| report.from.0);
         known.registered = Some((ready, clock::now()));
         known.reported = reports.iter().map(|it| (it.from.0, it.process.clone())).collect();
     }
 
     pub fn set_active_host(&self, host: Option<IpAddr>) {
         self.known.iter().for_each(|known| lock(known).active_host = host);
+    }
+
+    /// The address of the active metaserver in `cluster.toml`. A standby of etcd does not know it.
+    pub fn active_address(&self) -> Option<String> {
+        let known = lock(self.known.as_deref()?);
+        known.listed.get(&known.active_id?).cloned()
     }
 
     /// Where clients find the metaservers (rule 82). Empty if there is only one.
@@ -349,6 +360,7 @@ mod tests {
             zones: BTreeMap::new(),
             reported: BTreeMap::new(),
             active_host: None,
+            active_id: None,
         };
         let states = |now| known.report(now).iter().map(|it| (it.id, it.state)).collect::<Vec<_>>();
         assert_eq!(states(read_at), [(1, Missing), (2, Active), (3, Standby), (4, Standby)]);
