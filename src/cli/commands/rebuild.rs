@@ -158,8 +158,8 @@ fn write_rebuilt(
     }
     writeln!(
         out,
-        "start the metaserver: tandem --role meta --config {}\nif the lost state is found later, \
-         never start a metaserver with it",
+        "start the metaservers, with `systemctl start tandem-meta` or `tandem --role meta --config \
+         {}`\nif the lost state is found later, never start a metaserver with it",
         config.path().display()
     )
 }

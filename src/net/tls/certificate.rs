@@ -146,7 +146,8 @@ impl fmt::Display for CertificateFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             CertificateFault::Expired => {
-                "the certificate has expired; renew it with `tandem-certs issue`"
+                "the certificate has expired; renew it with `tandem setup --renew` or \
+                 `tandem-certs issue`"
             }
             CertificateFault::NotYetValid => {
                 "the certificate is not valid yet; check the clocks of both machines"

@@ -315,7 +315,8 @@ impl PolledCredentials {
             self.warned = Some(checked);
             tracing::warn!(
                 "the certificate of {identity} expires at {}, in {} days; renew it with \
-                 `tandem-certs issue {} {} --force` (no restart is needed)",
+                 `tandem setup --renew` or `tandem-certs issue {} {} --force` (no restart is \
+                 needed)",
                 UtcTime(ends),
                 days(ends),
                 identity.role,

@@ -90,7 +90,10 @@ pub fn expiry_warning(own: i64, authority: Option<i64>) -> Option<&'static str> 
     match (soon(own), authority.is_some_and(soon)) {
         // A certificate does not outlive its authority.
         (_, true) => Some("REPLACE the CA, starting with `tandem-certs add-ca`"),
-        (true, false) => Some("RENEW with `tandem-certs issue ... --force`; no restart is needed"),
+        (true, false) => Some(
+            "RENEW with `tandem setup --renew` and the bundles, or with `tandem-certs issue ... \
+             --force`; no restart is needed",
+        ),
         (false, false) => None,
     }
 }

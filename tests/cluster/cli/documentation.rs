@@ -1,9 +1,9 @@
-//! The shell sessions in the README, the tutorial and the deployment guide.
+//! The shell sessions in the tutorial and the guides.
 //!
 //! Goal: every command works, and prints the documented output.
 //! Method: the `console` blocks of a page run in one shell, in private network and PID namespaces.
 //! Numbers may differ, and `...` matches any lines or words. `.ci/run` covers the README's
-//! `tools/quickstart` and `tools/test`.
+//! `tools/quickstart` and `tools/test`, and `tools/interop job-guide` its demo and its example.
 
 use super::page_session::{Example, MOCKS, Shell, examples, matches};
 use crate::cluster::harness::{RECOVERY_TIMEOUT, wait};
@@ -28,11 +28,6 @@ fn run(preparation: &str, page: &str) {
             check().unwrap_or_else(|error| panic!("`{command}`: {error}"));
         }
     }
-}
-
-#[test]
-fn the_session_in_the_readme_works() {
-    run("true", include_str!("../../../README.md"));
 }
 
 #[test]
