@@ -6,13 +6,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use tandem_protocol::damage::KeyRange;
-use tandem_protocol::keyspace::NamespacePrefix;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, KeySet};
 
 use crate::manifest::BackupManifest;
-use crate::namespaces::quoted_key;
 use crate::text::counted;
 use crate::{BackupError, Frontend};
 
@@ -41,14 +39,7 @@ impl Omission {
 impl fmt::Display for Omission {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Omission::Key(key) => {
-                let stored = text::unescaped(key.as_bytes()).unwrap_or_default();
-                match NamespacePrefix::split(&stored) {
-                    Some(_) => write!(f, "the key {} of a namespace", quoted_key(&stored))?,
-                    None => write!(f, "the key {key}")?,
-                }
-                f.write_str(", whose value is damaged")
-            }
+            Omission::Key(key) => write!(f, "the key {key}, whose value is damaged"),
             Omission::Range { key_set, after, through } => {
                 write!(f, "the damaged keys of key set {key_set}")?;
                 after.iter().try_for_each(|key| write!(f, " after {key}"))?;
