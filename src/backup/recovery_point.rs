@@ -30,7 +30,7 @@ pub struct RecoveryPoint {
     pub loss_epoch_max: u32,
     pub leases: LiveLeases,
     /// The TTL clock in this state, to which the deadlines of hash fields refer.
-    ttl_clock: Expiry,
+    pub(crate) ttl_clock: Expiry,
     pub namespaces: Vec<SavedNamespace>,
     /// Applies to `source`. At first, it selects the shared keyspace.
     pub keyspaces: KeyspaceMap,
@@ -129,11 +129,6 @@ impl RecoveryPoint {
             replay: None,
             _pin: None,
         }
-    }
-
-    /// The time since this state. The fields of hashes expire that much later in a restore.
-    pub fn age_ms(&self) -> u64 {
-        crate::now_ms().saturating_sub(self.ttl_clock.0)
     }
 
     /// The point in time as RFC 3339; none for a backup.

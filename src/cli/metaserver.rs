@@ -160,7 +160,10 @@ fn explain(refusal: ClusterRefusal) -> String {
             server.0
         ),
         ClusterRefusal::TooFewServers { servers } => {
-            format!("only {} can hold key sets; add a server first", counted(servers, "server"))
+            format!(
+                "only {} can hold key sets; add a server first, or use fewer replicas",
+                counted(servers, "server")
+            )
         }
         ClusterRefusal::BelowFloor { floor } => format!(
             "key sets with fewer than {replicas} reject writes; first lower the limit with `tandem \

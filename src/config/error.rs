@@ -28,8 +28,8 @@ impl fmt::Display for ConfigError {
         match self {
             ConfigError::Unreadable { path, cause } => write!(
                 f,
-                "cannot read the configuration file {}: {cause}; pass its path with --config, or \
-                 create a file with `tandem example-config`",
+                "cannot read the configuration file {}: {cause}; pass its path with --config or \
+                 TANDEM_CONFIG, or create a file with `tandem example-config`",
                 path.display()
             ),
             ConfigError::Wrong { path, line, column, key, problem, remedy } => {

@@ -192,7 +192,8 @@ fn a_missing_file_is_named_with_the_remedy() {
     assert_eq!(
         error.to_string(),
         "cannot read the configuration file /nowhere/cluster.toml: No such file or directory (os \
-         error 2); pass its path with --config, or create a file with `tandem example-config`"
+         error 2); pass its path with --config or TANDEM_CONFIG, or create a file with \
+         `tandem example-config`"
     );
 }
 

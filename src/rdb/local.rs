@@ -106,7 +106,7 @@ impl CollectionView<'_> {
     /// fields thus keep their remaining TTLs, as keys do.
     pub fn with_delayed_fields(
         &self,
-        delay_ms: u64,
+        delay_ms: i64,
     ) -> Result<Option<LocalCollection>, LocalCollectionError> {
         if delay_ms == 0 || self.earliest_field_deadline().is_none() {
             return Ok(None);
@@ -114,8 +114,7 @@ impl CollectionView<'_> {
         let (mut copy, mut cursor) = (LocalCollection::new(usize::MAX), Some(RawCursor::default()));
         while let Some(from) = cursor {
             let (chunk, next) = self.chunk(from)?;
-            let chunk =
-                chunk.delay_field_deadlines(delay_ms).ok_or(LocalCollectionError::Invalid)?;
+            let Some(chunk) = chunk.delay_field_deadlines(delay_ms) else { return Ok(None) };
             copy.execute(&Operation::Raw(RawOperation::Append(chunk)))?;
             cursor = next;
         }

@@ -17,6 +17,7 @@ use crate::namespaces::quoted_key;
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
 use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_busy};
+use crate::transfer::field_ttls::{TargetClock, convert};
 use crate::{BackupContext, BackupError, BackupErrorKind, KeyFailure, Omission, require_complete};
 
 pub struct ExportPrinter<'a, W> {
@@ -165,6 +166,8 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
                 }
                 Some(view) => {
                     let fields = self.json_fields(key, None, version)?;
+                    let local = block_on(convert(&self.session, key, &view, TargetClock::Local))?;
+                    let view = local.as_ref().and_then(|copy| copy.view()).unwrap_or(view);
                     write_collection(&mut self.out, key, fields, &view)?;
                 }
                 None => {}

@@ -34,6 +34,7 @@ use crate::recovery_point::RecoveryPoint;
 use crate::replay::RestoreTime;
 use crate::row::{SavedExpiration, SavedRow};
 use crate::take::{BackupOptions, take_backup};
+use crate::transfer::field_ttls;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::{PageSpool, temporary_file_error};
 use crate::{BackupContext, BackupError, Frontend, Omission, SignalCheck, Stage, now_ms};
@@ -54,7 +55,7 @@ pub struct Snapshot {
     /// The Unix time from which the saved TTLs count.
     ttl_origin_ms: u64,
     /// How much later than their saved deadlines the fields of hashes expire.
-    field_delay_ms: u64,
+    field_delay_ms: i64,
     frontend: &'static dyn Frontend,
     signals: SignalCheck,
     _temporary_backup: Option<TempDir>,
@@ -131,7 +132,7 @@ impl Snapshot {
         Snapshot {
             functions,
             has_field_ttls: false.into(),
-            field_delay_ms: point.age_ms(),
+            field_delay_ms: field_ttls::age_ms(point.ttl_clock),
             point,
             ttl_origin_ms,
             frontend,

@@ -16,6 +16,7 @@ use tandem_protocol::types::Key;
 use super::item::{ImportCollection, ImportRecord};
 use super::loader::{ImportCounts, ImportWriter, TtlStart};
 use crate::transfer::download::{Downloaded, download, download_busy};
+use crate::transfer::field_ttls::{TargetClock, convert};
 use crate::{BackupContext, BackupError, KeyFailure, Stage};
 
 /// The keys that are read concurrently, and the writes in flight.
@@ -111,7 +112,12 @@ fn copy_keys(
                     let value = view.string().map_err(|error| error.of_key(&from))?;
                     writer.put(ImportRecord { key, value, ttl });
                 }
-                _ => writer.put_collection(ImportCollection { key, content: *content, ttl })?,
+                Some(view) => {
+                    let local = block_on(convert(session, &from, &view, TargetClock::Local))?;
+                    let content = local.unwrap_or(*content);
+                    writer.put_collection(ImportCollection { key, content, ttl })?;
+                }
+                None => {}
             },
             Downloaded::Absent | Downloaded::Changed => {}
         }

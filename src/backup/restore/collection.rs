@@ -5,7 +5,7 @@ use std::thread;
 use tandem_client::Session;
 use tandem_os::clock;
 use tandem_protocol::message::{Command, LeaseKind, Only, Outcome, Reply};
-use tandem_protocol::row::LeaseId;
+use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 
@@ -13,6 +13,7 @@ use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
 use super::writer::{POLL, SharedRestoreState};
 use crate::positions::unexpected_reply;
 use crate::transfer::download::{Downloaded, DownloadedVersion, download};
+use crate::transfer::field_ttls::is_expiring;
 use crate::transfer::local::{CollectionMatch, CollectionView};
 use crate::transfer::upload::{CollectionUpload, UploadError};
 use crate::{BackupError, KeyFailure};
@@ -40,8 +41,11 @@ impl CollectionRestore<'_> {
         let upload = CollectionUpload { session, key, collection, ttl_ms, before_write };
         for attempt in 0..if shared.policy.over { ATTEMPTS_MAX } else { 1 } {
             let inspects = shared.policy.expects_keys || attempt > 0;
-            let inspection =
-                if inspects { self.inspect().await? } else { Inspection::Write(Only::Absent) };
+            let inspection = if inspects {
+                self.inspect(attempt > 0).await?
+            } else {
+                Inspection::Write(Only::Absent)
+            };
             let (only, outcome) = match inspection {
                 Inspection::Write(Only::Absent) => (Only::Absent, RestoreOutcome::Created),
                 Inspection::Write(only) => (only, RestoreOutcome::Overwritten),
@@ -54,21 +58,29 @@ impl CollectionRestore<'_> {
         Ok(RestoreOutcome::Skipped(SkipReason::Modified))
     }
 
-    async fn inspect(&self) -> Result<Inspection, BackupError> {
+    async fn inspect(&self, is_retry: bool) -> Result<Inspection, BackupError> {
         let stat = self.session.engine().execute(Command::Stat { key: self.key.clone() }).await?;
-        let (revision, ttl_ms, lease) = match stat {
-            Reply::Stat { revision, ttl_ms, lease, .. } => (revision, ttl_ms, lease),
+        let (revision, ttl_ms, lease, kind) = match stat {
+            Reply::Stat { revision, ttl_ms, lease, kind, .. } => (revision, ttl_ms, lease, kind),
             Reply::Absent { .. } => return Ok(Inspection::Write(Only::Absent)),
             _ => return Err(unexpected_reply().into()),
         };
         let over_ttl = self.shared.policy.over_ttl;
         let may_overwrite = over_ttl || ttl_ms.is_none() && lease.is_none();
+        let may_be_expiring = is_retry && kind == ValueKind::Hash;
         Ok(match lease {
             _ if self.shared.policy.keeps_existing => {
                 Inspection::Keep(RestoreOutcome::Skipped(SkipReason::Exists))
             }
             Some(lease) if over_ttl && self.is_lock(lease).await? => {
                 Inspection::Keep(RestoreOutcome::Skipped(SkipReason::Locked))
+            }
+            // No revision of such a hash may last for a round trip.
+            _ if may_overwrite
+                && may_be_expiring
+                && is_expiring(self.session, self.key).await? =>
+            {
+                Inspection::Write(Only::Present)
             }
             _ if may_overwrite => Inspection::Write(Only::Revision(revision)),
             _ if self.ttl_ms.is_some() => self.compare().await?,

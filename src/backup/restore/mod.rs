@@ -212,7 +212,7 @@ impl<'a> Restore<'a> {
         let shared = SharedRestoreState {
             policy: ConflictPolicy { expects_keys, keeps_existing, over, over_ttl, dry_run },
             rate_limit: RateLimit::new(rate),
-            field_delay_ms: point.age_ms(),
+            saved_at: point.ttl_clock,
             frontend: context.frontend,
             signals,
             failure: Mutex::default(),

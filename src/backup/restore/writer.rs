@@ -17,7 +17,7 @@ use tandem_client::{Error, Session};
 use tandem_os::clock;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Key, Value};
+use tandem_protocol::types::{Expiry, Key, Value};
 
 use super::collection::CollectionRestore;
 use super::key::{ConflictPolicy, KeyRequest, KeyRestore, RestoreOutcome};
@@ -30,6 +30,7 @@ use crate::manifest::ManifestKeySet;
 use crate::namespaces::quoted_key;
 use crate::partial_index::PartialIndex;
 use crate::row::SavedRow;
+use crate::transfer::field_ttls;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
 use crate::transfer::upload::UploadError;
@@ -53,8 +54,8 @@ const COLLECTION_GRACE: Span = Span::from_millis(20_000);
 pub(super) struct SharedRestoreState {
     pub(super) policy: ConflictPolicy,
     pub(super) rate_limit: RateLimit,
-    /// The age of the recovery point when the restore started.
-    pub(super) field_delay_ms: u64,
+    /// The TTL clock at the recovery point.
+    pub(super) saved_at: Expiry,
     pub(super) frontend: &'static dyn Frontend,
     pub(super) signals: SignalCheck,
     /// The first failure.
@@ -275,7 +276,7 @@ impl<'a> RestoreWriter<'a> {
         let outcome = Box::pin(async move {
             let key = &own_key;
             let saved = CollectionView { kind, header, pages: &pages };
-            let delayed = saved.with_delayed_fields(shared.field_delay_ms);
+            let delayed = saved.with_delayed_fields(field_ttls::age_ms(shared.saved_at));
             let delayed = delayed.map_err(|error| error.of_key(key))?;
             let collection = &delayed.as_ref().and_then(|copy| copy.view()).unwrap_or(saved);
             CollectionRestore { session, shared, key, collection, ttl_ms }.run().await

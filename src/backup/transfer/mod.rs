@@ -9,6 +9,7 @@
 //! are in a `spool`, so it can be larger than RAM.
 
 pub mod download;
+pub mod field_ttls;
 pub mod json;
 pub mod upload;
 

@@ -19,6 +19,7 @@ use tandem_protocol::message::{
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 
+use super::field_ttls::{TargetClock, convert};
 use super::local::CollectionView;
 use crate::{BackupError, BackupErrorKind};
 
@@ -61,6 +62,15 @@ pub struct CollectionUpload<'a> {
 impl CollectionUpload<'_> {
     /// Returns false, and writes nothing, if `only` does not hold.
     pub async fn run(&self, only: Only) -> Result<bool, UploadError> {
+        let converted =
+            convert(self.session, self.key, self.collection, TargetClock::Cluster).await?;
+        match converted.as_ref().and_then(|copy| copy.view()) {
+            Some(view) => CollectionUpload { collection: &view, ..*self }.write_all(only).await,
+            None => self.write_all(only).await,
+        }
+    }
+
+    async fn write_all(&self, only: Only) -> Result<bool, UploadError> {
         let (chunk, next) = self.chunk(RawCursor::default())?;
         if next.is_some() {
             self.check_elements().await?;

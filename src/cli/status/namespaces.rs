@@ -63,8 +63,8 @@ pub fn table<'a>(
     for NamespaceStatus { name, key_set, options, size, .. } in namespaces {
         if size.fills(options) {
             text += &format!(
-                "FULL: {name} refuses writes that add data. Delete keys, or run `tandem namespace \
-                 set {name} --size SIZE`.\n"
+                "FULL: {name} refuses its applications' writes that add data. Delete keys, or run \
+                 `tandem namespace set {name} --size SIZE`.\n"
             );
         }
         if key_set.is_some() && capacity.is_some_and(|capacity| size.bytes > capacity / 3) {

@@ -197,7 +197,7 @@ pub fn space(it: &SpaceUsage) -> String {
         SpaceLevel::Ok => amount,
         SpaceLevel::Soft => format!("{amount}, filling up"),
         SpaceLevel::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
-        SpaceLevel::Hard => format!("{amount}, FULL: rejects writes that add data"),
+        SpaceLevel::Hard => format!("{amount}, FULL: rejects writes that add data; free space"),
     }
 }
 

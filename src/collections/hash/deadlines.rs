@@ -88,25 +88,26 @@ impl RawChunk {
     }
 
     /// Moves all deadlines of a hash by the same time, which keeps their order and the stale
-    /// fields. Returns `None` if an entry is corrupt.
+    /// fields. Returns `None` if an entry is corrupt, or a time would be out of range.
     #[must_use]
-    pub fn delay_field_deadlines(mut self, delay_ms: u64) -> Option<RawChunk> {
-        // Deadlines are signed in Redis, so the sum fits. 0 means that no field is stale.
-        let delay = |time: u64| if time == 0 { 0 } else { time.saturating_add(delay_ms) };
+    pub fn delay_field_deadlines(mut self, delay_ms: i64) -> Option<RawChunk> {
+        let delay = |time: u64| time.checked_add_signed(delay_ms).filter(|time| *time > 0);
         for (tree, entry) in self.entries.iter_mut().filter(|_| self.kind == ValueKind::Hash) {
             match usize::from(*tree) {
                 DEADLINE_TREE => {
-                    let deadline = delay(decode_deadline(&entry.value).ok()?);
+                    let deadline = delay(decode_deadline(&entry.value).ok()?)?;
                     entry.value = Bytes::copy_from_slice(&deadline.to_be_bytes());
                 }
                 ORDER_TREE => {
-                    let deadline = delay(decode_deadline(&entry.key).ok()?);
+                    let deadline = delay(decode_deadline(&entry.key).ok()?)?;
                     entry.key = order_key(deadline, &field_key(entry).ok()?);
                 }
                 STATE_TREE => {
                     let mut state: DeadlineState = postcard::from_bytes(&entry.value).ok()?;
-                    state.next_deadline = state.next_deadline.map(delay);
-                    state.expired_through = delay(state.expired_through);
+                    state.next_deadline = state.next_deadline.and_then(delay);
+                    if state.expired_through > 0 {
+                        state.expired_through = delay(state.expired_through)?;
+                    }
                     entry.value = encode(&state);
                 }
                 _ => {}

@@ -1,11 +1,12 @@
 //! The commands on the TTLs of hash fields: the `HEXPIRE` family, `HGETEX` and `HSETEX`.
 
 use bytes::Bytes;
+use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::hash::{
     FieldDeadline, FieldPutCondition, FieldTtlAction, FieldTtlChange, FieldTtlCondition,
-    FieldTtlOutcome, HashReply,
+    FieldTtlOutcome, HashOperation, HashReply,
 };
-use tandem_protocol::message::When;
+use tandem_protocol::message::{Step, StepAction, When};
 
 use super::collections::{CollectionFormat, collection};
 use super::errors::unexpected_result;
@@ -99,6 +100,14 @@ impl TimeFormat {
         let change = if self.is_absolute { FieldTtlChange::At } else { FieldTtlChange::After };
         Ok(change(milliseconds.unsigned_abs()))
     }
+}
+
+/// Whether a step only changes the TTLs of fields, which a full server or namespace accepts.
+#[must_use]
+pub fn expires_fields(step: &Step) -> bool {
+    let StepAction::Collection(operation) = &step.action else { return false };
+    let Some(Operation::Hash(HashOperation::Ttl(ttl))) = operation.decode() else { return false };
+    matches!(ttl.action, FieldTtlAction::Change { .. } | FieldTtlAction::Get { .. })
 }
 
 fn wrong_count() -> RespReply {

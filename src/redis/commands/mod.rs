@@ -67,6 +67,7 @@ use flags::CommandFlags;
 use parsed::{ParsedCommand, ReplyAggregation};
 use subcommands::Subcommands;
 
+pub use field_ttls::expires_fields;
 pub use flags::CommandFlag;
 pub use help::help;
 pub use table::{COMMANDS, category_of, command_names};

@@ -14,7 +14,7 @@ use crate::commands::scripts::ScriptInvocation;
 use crate::commands::scripts::compile::{CompiledScript, DeclaredWriteMode};
 use crate::commands::time::{time_reply, wall_micros};
 use crate::commands::transactional::{Abort, Evaluation, ReplyUse, SidecarQuery};
-use crate::commands::{CommandFlag, CommandSpec, advice, find};
+use crate::commands::{CommandFlag, CommandSpec, advice, expires_fields, find};
 use crate::resp::reply::{RespReply, RespVersion};
 
 pub struct ScriptState {
@@ -136,7 +136,9 @@ fn adds_no_data(spec: &CommandSpec, parsed: &ParsedCommand) -> bool {
         ParsedCommand::Atomic(_) => {
             spec.has(CommandFlag::RemovesElements) || spec.has(CommandFlag::MovesElements)
         }
-        _ => parsed.steps().all(|step| !step.stores() || stores_token(&step)),
+        _ => parsed
+            .steps()
+            .all(|step| !step.stores() || stores_token(&step) || expires_fields(&step)),
     }
 }
 

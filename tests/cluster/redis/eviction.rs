@@ -180,6 +180,8 @@ fn consumers_drain_a_queue_on_a_full_server() {
     assert_eq!(redis.ask_line("SET lone 1 NX EX 60"), ok());
     let expired = redis.ask_line("HEXPIRE worker 60 FIELDS 1 seen");
     assert_eq!(expired, OwnedFrame::Array(vec![Integer(1)]));
+    let script = "return redis.call('hexpire', KEYS[1], 60, 'fields', 1, 'state')";
+    assert_eq!(redis.ask(&["EVAL", script, "1", "worker"]), expired);
     let enqueue = ["MULTI", "HSET job data 1", "EXPIRE job 60", "RPUSH waiting job", "EXEC"];
     assert_error(&redis.pipeline(&enqueue)[4], "OOM");
     for reply in redis.pipeline(&["HSET job data 1", "SET session 1 EX 60", "SADD busy b"]) {

@@ -1,6 +1,8 @@
 //! Goal: the TTLs of hash fields work on every route, and survive a failover and a copy (rule 86).
 //! Method: TTLs of a millisecond and of an hour, so that no reply depends on timing.
 
+use std::fs;
+
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
 use tandem::client::block_on;
 use tandem_local::{ADMIN, ClusterSpec, Role};
@@ -9,7 +11,9 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
 use super::namespaces::{assert_closed, create, log_in};
 use super::{start_connected, start_with_spec, text, texts, until_reply};
 use crate::cluster::harness::sidecar::{Redis, TIMEOUT, ok};
-use crate::cluster::harness::{busiest, client, one_server, path_text, until_healthy, wait};
+use crate::cluster::harness::{
+    busiest, client, one_server, path_text, preload, until_healthy, wait,
+};
 
 fn integers(numbers: &[i64]) -> OwnedFrame {
     Array(numbers.iter().copied().map(Integer).collect())
@@ -82,7 +86,7 @@ fn start_continuous_expiry(redis: &mut Redis) {
 }
 
 #[test]
-fn a_hash_is_exported_and_resharded_while_its_fields_expire() {
+fn a_hash_is_exported_restored_and_resharded_while_its_fields_expire() {
     let (cluster, sidecar) = start_with_spec(&one_server(2), &["--timeout", "60s"]);
     let password = create(&cluster, "shop");
     let mut redis = log_in(&sidecar, &password);
@@ -90,6 +94,13 @@ fn a_hash_is_exported_and_resharded_while_its_fields_expire() {
     let run = |line: &str| cluster.run_ok(ADMIN, &Vec::from_iter(line.split(' ')));
     let exported = run("--namespace shop --timeout 30s -o json export");
     assert!(exported.contains(r#"["b","2"]"#) && exported.contains(r#"["a","1",3"#));
+    let backup = cluster.directory().join("backup");
+    run(&format!("--timeout 30s admin backup {}", path_text(&backup)));
+    for mode in ["--over", "--replace"] {
+        redis.ask_line("HSET user b changed");
+        run(&format!("--timeout 30s --namespace shop admin restore {} {mode}", path_text(&backup)));
+        assert_eq!(redis.ask_line("HGET user b"), text("2"), "{mode}");
+    }
     run("--timeout 30s namespace reshard shop --sharded on --disconnect");
     assert_closed(&mut redis);
     assert_eq!(lasts_an_hour(&mut log_in(&sidecar, &password), "user"), [true, false]);
@@ -111,6 +122,32 @@ fn a_restore_gives_fields_their_remaining_ttls() {
     assert!(deadline(&mut redis) >= saved + 400);
     assert_eq!(lasts_an_hour(&mut redis, "user"), [true, false]);
     assert_eq!(redis.pipeline(&["SET string 1", "TOUCH user string absent"])[1], Integer(2));
+}
+
+#[test]
+fn a_wrong_clock_of_the_command_line_changes_no_ttl_of_a_field() {
+    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    let [shift, lines, backup] =
+        ["shift", "lines", "backup"].map(|it| cluster.directory().join(it));
+    let library = preload::library(cluster.directory(), "clock");
+    fs::write(&shift, "7200 7200").expect("it is writable");
+    let run = |arguments: &[&str]| {
+        let mut command = cluster.client(ADMIN);
+        let output = command.env("LD_PRELOAD", &library).env("CLOCK_FILE", &shift).args(arguments);
+        let output = output.output().expect("it starts");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    redis.pipeline(&["HSET user a 1 b 2", "HEXPIRE user 3600 FIELDS 1 a"]);
+    run(&["admin", "backup", path_text(&backup)]);
+    let exported = run(&["export", "-o", "json"]);
+    assert!(exported.contains(r#"["a","1",3"#), "{exported}");
+    fs::write(&lines, exported).expect("it is writable");
+    for load in [&["import", path_text(&lines)][..], &["admin", "restore", path_text(&backup)]] {
+        redis.ask_line("DEL user");
+        run(load);
+        assert_eq!(lasts_an_hour(&mut redis, "user"), [true, false], "{load:?}");
+    }
 }
 
 #[test]

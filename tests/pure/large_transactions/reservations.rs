@@ -130,6 +130,24 @@ fn reading_pages_prolongs_a_read_for_update_for_three_seconds() {
 }
 
 #[test]
+fn an_older_read_for_update_lasts_until_a_request_waits() {
+    let (mut node, a) = (node(), key(0, 0));
+    node.call(Command::GetForUpdate { key: a.clone() });
+    let pages = Step { key: a.clone(), action: StepAction::Pages(Vec::new()) };
+    let read_pages_for = |node: &mut Node, milliseconds| {
+        for _ in 0..milliseconds / 20 {
+            node.call(with_condition(&a, pages.clone()));
+            node.run_for(20);
+        }
+    };
+    read_pages_for(&mut node, 5_000);
+    let plain = node.send(Command::Put { key: a.clone(), value: "plain".into() });
+    assert_eq!(node.reply(plain), None);
+    read_pages_for(&mut node, 200);
+    assert_eq!(node.stored(&a), Some("plain".into()));
+}
+
+#[test]
 fn a_first_attempt_conflicts_at_once_and_a_prepare_waits_briefly() {
     let (mut node, a) = (node(), key(0, 0));
     node.call(read(OLDER, &a));

@@ -51,6 +51,8 @@ fn the_oldest_keys_stay_if_they_are_read() {
     // A tool that inspects all keys does not use them.
     for key in &all {
         node.call(Command::Stat { key: key.clone() });
+        let read = Step::get(hot[0].clone());
+        node.call(in_role(batch([Step::stat(key.clone()), read]), BatchRole::Standalone));
     }
     let request = EvictionRequest { set: KeySet(0), cache: None, bytes: 30_000 };
     node.input(WorkerInput::Evict(vec![request]));

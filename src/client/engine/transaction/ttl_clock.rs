@@ -9,7 +9,7 @@ use tandem_session::session::NotDoneReason;
 use crate::api::answers::ErrorContext;
 use crate::api::error::Error;
 use crate::api::handle::Session;
-use crate::engine::Result;
+use crate::engine::{Engine, Result};
 
 const READINGS_MAX: u32 = 3;
 const ROUND_TRIP_MAX: Span = Span::from_millis(20);
@@ -55,5 +55,15 @@ impl TtlClockEstimate {
 
     pub fn now(self) -> u64 {
         self.reading.0.saturating_add(clock::now().since(self.sent_at).as_millis())
+    }
+}
+
+impl Engine<'_> {
+    /// The cluster's TTL clock as a Unix time in milliseconds, from the primary of `key`.
+    ///
+    /// # Errors
+    /// The primary is unavailable, or has version 0.2.0.
+    pub async fn ttl_clock_ms(&self, key: &Key) -> Result<u64> {
+        TtlClockEstimate::read(self.0, key).await.map(TtlClockEstimate::now)
     }
 }

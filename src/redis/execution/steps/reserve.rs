@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 
 use tandem_client::Only;
 use tandem_client::engine::{BatchOutcome, EngineError};
-use tandem_protocol::collections::hash::{FieldTtlAction, HashOperation};
 use tandem_protocol::collections::{Operation, ValueKind};
 use tandem_protocol::message::{
     Action, Batch, Condition, Requirement, Step, StepAction, StepResult, Ttl, Update,
 };
 
+use crate::commands::expires_fields;
 use crate::commands::key_command::KeyOp;
 use crate::execution::runner::CommandRunner;
 
@@ -79,11 +79,6 @@ fn takes_lock(step: &Step) -> bool {
 
 fn locks(update: &Update) -> bool {
     matches!(update, Update { only: Only::Absent, action: Action::Put(Ttl::Milliseconds(_)) })
-}
-
-fn expires_fields(step: &Step) -> bool {
-    let Some(Operation::Hash(HashOperation::Ttl(ttl))) = operation_of(step) else { return false };
-    matches!(ttl.action, FieldTtlAction::Change { .. } | FieldTtlAction::Get { .. })
 }
 
 fn sets_ttl(step: &Step) -> bool {

@@ -4,7 +4,7 @@ use tandem_protocol::message::{Command, DeclineReason, Outcome, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
-use super::eviction::{note_use, only_inspects};
+use super::eviction::note_uses;
 use super::requests::{QueuedRequest, UnansweredRequests};
 use super::task::{Job, LoadState, SliceDecision, Task, Ticket};
 use crate::replica::state::ReplicaState;
@@ -141,10 +141,8 @@ impl Primary {
     }
 
     fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
-        if task.job.request().is_some_and(|queued| !only_inspects(&queued.request.command)) {
-            for row in task.rows.as_slice().iter().filter(|row| row.state.is_some()) {
-                note_use(state, ctx, &row.key);
-            }
+        if let Some(queued) = task.job.request().filter(|_| !ctx.policy.caches.is_empty()) {
+            note_uses(state, ctx, &queued.request.command, &task.rows);
         }
         let locks = self.tables.transactions.locks();
         let UnansweredRequests { tasks, reservations, .. } = &mut self.requests;

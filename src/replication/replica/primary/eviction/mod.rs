@@ -14,7 +14,7 @@ mod candidates;
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::KeyEvent;
-use tandem_protocol::message::{Command, Step, StepAction};
+use tandem_protocol::message::{Command, StepAction};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, stored_bytes};
 use tandem_protocol::settings::{CacheRule, CacheRules, EvictionPolicy};
@@ -24,7 +24,7 @@ use tandem_protocol::types::{Key, KeySet, Op, ReplicationLogEntry};
 pub use self::candidates::Victim;
 use self::candidates::{CandidateRead, Candidates};
 use super::requests::{PendingStoreRead, PendingStoreReads};
-use super::task::{Job, TaskRows};
+use super::task::{Job, TaskRow, TaskRows};
 use crate::effect::{PageLimits, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -85,11 +85,28 @@ fn cache_of<'a>(rules: &'a CacheRules, key: &Key, expiration: Expiration) -> Opt
     }
 }
 
-/// Whether a command only asks about its keys, as the tools do that inspect a whole database.
-pub fn only_inspects(command: &Command) -> bool {
-    let Command::Batch(command) = command else { return matches!(command, Command::Stat { .. }) };
-    let is_stat = |step: &Step| matches!(step.action, StepAction::Stat);
-    command.script().is_none() && command.batch.steps.iter().all(is_stat)
+/// A request has loaded `rows`. A `Stat` is no use, because tools inspect whole databases that way.
+#[inline]
+pub fn note_uses(
+    state: &ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+    command: &Command,
+    rows: &TaskRows,
+) {
+    let mut note = |row: &TaskRow| {
+        if row.state.is_some() {
+            note_use(state, ctx, &row.key);
+        }
+    };
+    match command {
+        Command::Stat { .. } => {}
+        Command::Batch(command) if command.script().is_none() => {
+            let uses =
+                command.batch.steps.iter().filter(|it| !matches!(it.action, StepAction::Stat));
+            uses.filter_map(|step| rows.find(&step.key)).for_each(note);
+        }
+        _ => rows.as_slice().iter().for_each(&mut note),
+    }
 }
 
 /// A request has found `key`.

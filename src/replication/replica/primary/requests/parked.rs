@@ -31,6 +31,10 @@ impl<K: Ord + Clone> ParkedRequests<K> {
         self.queues.iter().flat_map(|(event, queue)| queue.iter().map(move |it| (event, it)))
     }
 
+    pub fn has(&self, event: &K) -> bool {
+        self.queues.contains_key(event)
+    }
+
     /// Parks a request, or refuses it with `Busy`.
     pub fn push(&mut self, ctx: &mut ReplicaContext<'_>, event: K, queued: QueuedRequest) {
         if self.count >= ctx.limits.queue_requests_max {

@@ -62,7 +62,10 @@ impl Reservations {
             if !reads_pages {
                 self.end_holder(id);
             } else if let Some(holder) = self.holders.get_mut(&id) {
-                holder.until = (now + TIMEOUT).min(holder.since + WRITES_WAIT_FOR);
+                holder.until = now + TIMEOUT;
+                if self.waiters.has(&id) {
+                    holder.until = holder.until.min(holder.since + WRITES_WAIT_FOR);
+                }
             }
         }
     }

@@ -87,7 +87,9 @@ impl Holder {
         let is_plain = |command: &BatchCommand| {
             !is_two_phase(command) && command.batch.reservation().is_none()
         };
+        // An old anonymous reservation ends once a request waits for it.
         self.since + WRITES_WAIT_FOR <= now
+            && self.reservation != for_update::ANONYMOUS
             && queued.request.command.is_write()
             && queued.batch().is_none_or(is_plain)
     }
