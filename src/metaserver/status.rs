@@ -11,6 +11,7 @@ use tandem_protocol::message::{
     ReplicaHeartbeat, ReplicaShortage, ServerDetails, ShortageAction,
 };
 use tandem_protocol::records::SetRow;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Incarnation, KeySet, ServerId};
@@ -162,6 +163,8 @@ impl StatusReporter<'_> {
             ShortageAction::Waited
         } else if state.available(server).is_some() {
             ShortageAction::Copied
+        } else if !state.in_grace_period() && !self.has_receiver(row) {
+            ShortageAction::NoRoom
         } else if !self.placement.is_vacating(state, server) {
             let within =
                 Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
@@ -172,6 +175,17 @@ impl StatusReporter<'_> {
         } else {
             ShortageAction::NoRoom
         }
+    }
+
+    /// Whether a running server with space has no replica of the key set yet.
+    fn has_receiver(&self, row: &SetRow) -> bool {
+        let state = self.state;
+        state.registry.listed().any(|server| {
+            !row.target.contains(&server)
+                && state.is_eligible(server)
+                && state.available(server).is_some()
+                && self.placement.usage().level(server) < SpaceLevel::High
+        })
     }
 }
 

@@ -86,9 +86,13 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
     cluster.until("all is whole", is_settled);
     assert_eq!(shortages(&mut cluster), []);
     // Each of the two others holds every key set, so neither can replace another server.
+    // That is known before `replace_after` has passed.
     cluster.kill(2);
-    cluster.run(Span::from_millis(15_000));
-    assert!(shortages(&mut cluster).iter().all(|it| it.next == ShortageAction::NoRoom));
+    for wait in [2_000, 15_000] {
+        cluster.run(Span::from_millis(wait));
+        let actions = Vec::from_iter(shortages(&mut cluster).iter().map(|it| it.next));
+        assert_eq!(actions, [ShortageAction::NoRoom], "after {wait} ms");
+    }
 }
 
 #[test]
