@@ -209,7 +209,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         .with(AllowedForSubscriber)
         .with(NeverQueued),
     read("role", 1, NO_KEYS, role),
-    read("save", 1, NO_KEYS, local!(Save)),
+    read("save", 1, NO_KEYS, local!(Save)).with(RefusedInMulti),
     read("scan", -2, NO_KEYS, scan),
     write("set", -3, ONE, set).with(Overwrites),
     write("setbit", 4, ONE, setbit),

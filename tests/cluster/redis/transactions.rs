@@ -161,7 +161,10 @@ fn transaction_errors_match_redis() {
 #[test]
 fn an_invalid_subcommand_or_exec_discards_the_transaction() {
     let (_cluster, _sidecar, mut redis) = start_connected(1, &[]);
-    for invalid in ["CLIENT REPLY SKIP", "CLIENT BAD", "CONFIG GET", "OBJECT BAD a", "SCRIPT BAD"] {
+    let refused = ["CLIENT REPLY SKIP", "SAVE"];
+    for invalid in
+        refused.into_iter().chain(["CLIENT BAD", "CONFIG GET", "OBJECT BAD a", "SCRIPT BAD"])
+    {
         let replies = redis.pipeline(&["MULTI", invalid, "SET a 1", "EXEC", "GET a"]);
         assert_error(&replies[1], "ERR");
         assert_error(&replies[3], "EXECABORT");
