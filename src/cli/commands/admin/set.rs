@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
 use serde_json::json;
+use tandem_config::ClusterConfig;
 use tandem_protocol::message::{ClusterRefusal, ClusterRequest, MoveCommand, ReplicationChange};
 use tandem_protocol::token;
 use tandem_protocol::types::LossEpoch;
@@ -88,17 +89,29 @@ impl ClientTask for Args {
     }
 }
 
+/// Asks to write `line` into `cluster.toml`, unless the client's copy of the file has that value.
+fn reminder(
+    context: &CommandContext,
+    line: &str,
+    has_value: impl FnOnce(&ClusterConfig) -> bool,
+) -> String {
+    if context.config.cluster().is_some_and(has_value) {
+        return String::new();
+    }
+    format!("; also set `{line}` in cluster.toml")
+}
+
 impl Args {
     fn set_replicas(&self, context: &CommandContext, copies: u16) -> Result<Exit, CommandError> {
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::SetCopies { copies });
         }
         let changed = moves::complete(context, &ClusterRequest::SetCopies { copies })?;
-        let text = format!(
-            "every key set now has {replicas} ({changed} changed); also set `replicas = \
-             {copies}` in cluster.toml",
-            replicas = counted(copies, "replica")
-        );
+        let reminder = reminder(context, &format!("replicas = {copies}"), |file| {
+            !file.is_everywhere() && file.replicas() == usize::from(copies)
+        });
+        let replicas = counted(copies, "replica");
+        let text = format!("every key set now has {replicas} ({changed} changed){reminder}");
         context.succeed(|| json!({ "replicas": copies, "changed": changed }), &text)
     }
 
@@ -110,7 +123,10 @@ impl Args {
             return moves::print_plan(context, request);
         }
         let changed = moves::complete(context, &request)?;
-        let text = format!("every server now has a replica of every key set ({changed} changed)");
+        let reminder = reminder(context, "replicas = \"all\"", ClusterConfig::is_everywhere);
+        let text = format!(
+            "every server now has a replica of every key set ({changed} changed){reminder}"
+        );
         context.succeed(|| json!({ "replicas": "all", "changed": changed }), &text)
     }
 
@@ -124,11 +140,12 @@ impl Args {
         let request = ClusterRequest::SetReplication { change, dry_run };
         metaserver::request(context, request, context.timeout)?;
         let replicas = counted(floor.get(), "replica");
+        let reminder = reminder(context, &format!("min_write_copies = {floor}"), |file| {
+            file.min_write_copies() == usize::from(floor.get())
+        });
         let text = match dry_run {
             true => format!("dry run: writes would need {replicas}"),
-            false => format!(
-                "writes now need {replicas}; also set `min_write_copies = {floor}` in cluster.toml"
-            ),
+            false => format!("writes now need {replicas}{reminder}"),
         };
         context.succeed(|| json!({ "min_write_copies": floor, "dry_run": dry_run }), &text)
     }

@@ -21,10 +21,11 @@ prepare() {
     if [ $# -eq 1 ]; then
         [ -f "$1" ] || fail "there is no file $1"
         case $1 in
-            # A new machine often runs its automatic upgrades, which hold the lock.
+            # A new machine often runs its automatic upgrades, which hold the lock. The package may
+            # be another build of the installed version, or an older version in a rollback.
             *.deb)
                 DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install --yes \
-                    "$(realpath "$1")" </dev/null
+                    --reinstall --allow-downgrades "$(realpath "$1")" </dev/null
                 ;;
             *) install_binary "$1" ;;
         esac
@@ -109,6 +110,8 @@ put_unit() {
     if [ ! -f "/usr/lib/systemd/system/$1" ]; then
         printf '%s\n%s' "$header" "$2" >"$copy"
     elif [ -f "$copy" ] && [ "$(head -n 1 "$copy")" = "$header" ]; then
+        # `systemctl enable` does not correct the links to the copy.
+        find /etc/systemd/system -lname "$copy" -exec ln -sf "/usr/lib/systemd/system/$1" {} \;
         rm "$copy"
     fi
 }

@@ -36,7 +36,7 @@ problem_kinds! {
     ServerSpace => "a-disk-is-full",
     ServerUnreachable => "a-server-is-unreachable",
     NamespaceFull => "a-namespace-is-full",
-    NamespaceOffline => "start-here",
+    NamespaceOffline => "a-namespace-is-offline",
     RepairBlocked => "a-repair-is-blocked",
     Rebuilding => "a-server-is-down",
     UnderReplicated => "a-repair-is-blocked",
