@@ -10,7 +10,7 @@ use tandem_metaserver::rebuild::{
     RebuildBlocker, RebuildRound, RebuildSettings, RebuiltState, RestartedServer,
 };
 use tandem_protocol::message::{ToMeta, ToServer};
-use tandem_protocol::records::{LossRow, MetaRecord};
+use tandem_protocol::records::{LossRow, MetaRecord, SetRow};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, WorkerId};
 
@@ -150,6 +150,13 @@ impl World {
         }
         self.skip_forgotten_loss_epochs(&mut rebuilt);
         self.settings_rebuilt(&rebuilt);
+        for record in &rebuilt.records {
+            if let MetaRecord::Set(SetRow { set, configuration: Some(served), .. }) = record
+                && !rebuilt.lost.contains(set)
+            {
+                self.truth.note_rebuilt(*set, served);
+            }
+        }
         self.overwrite(rebuilt.records);
         self.forget_unused_loss_epochs();
     }

@@ -7,7 +7,9 @@
 //! ```
 
 use tandem_protocol::message::KeySetSeal;
-use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Revision, Value};
+use tandem_protocol::types::{
+    Configuration, Epoch, Key, KeySet, LossEpoch, Member, Op, Revision, Value,
+};
 
 use super::state::State;
 use crate::Process;
@@ -74,6 +76,18 @@ impl World {
 }
 
 impl GroundTruth {
+    /// A rebuilt state serves `set` in `rebuilt`. Its loss epoch may be that of an unfinished
+    /// `recover`, which a disk has stored. The members must then have all writes of their own.
+    pub(crate) fn note_rebuilt(&mut self, set: KeySet, rebuilt: &Configuration) {
+        let is_member = |member: Member| rebuilt.members().any(|it| it.server == member.server);
+        let earlier = self.history.range((set, Epoch(0))..(set, rebuilt.epoch));
+        let own = earlier.map(|it| it.1).filter(|it| it.members().any(is_member));
+        let loss_epochs = own.map(|it| it.loss_epoch).filter(|&it| it <= rebuilt.loss_epoch);
+        if let Some(loss_epoch) = loss_epochs.max().filter(|&it| it < rebuilt.loss_epoch) {
+            self.ancestors.insert((set, rebuilt.loss_epoch), Revision { loss_epoch, op: EVERY_OP });
+        }
+    }
+
     /// The last revision of each loss epoch that contributes to the state at `at`, oldest first.
     pub(super) fn lineage(&self, set: KeySet, at: Revision) -> Vec<Revision> {
         let parent = |it: &Revision| {
@@ -153,6 +167,8 @@ mod tests {
     //! Goal: a recovered key set continues its old replica's history, and a revived one is empty.
     //! Method: two writes in loss epoch 0, and a loss epoch 1 that descends from the first.
 
+    use tandem_protocol::types::{Incarnation, ServerId};
+
     use super::*;
     use crate::invariants::tests::{entry, revision};
 
@@ -170,5 +186,23 @@ mod tests {
         assert_eq!(truth.state_at(set, at(2)), State::default());
         assert!(truth.survives(set, revision(1), LossEpoch(1)));
         assert!(!truth.survives(set, revision(2), LossEpoch(1)));
+    }
+
+    #[test]
+    fn a_rebuild_in_the_loss_epoch_of_an_unfinished_recover_keeps_every_write() {
+        let (set, mut truth) = (KeySet(0), GroundTruth::default());
+        let configuration = |loss_epoch, epoch, server| Configuration {
+            loss_epoch: LossEpoch(loss_epoch),
+            epoch: Epoch(epoch),
+            primary: Member { server: ServerId(server), incarnation: Incarnation(1) },
+            secondaries: [].into_iter().collect(),
+        };
+        truth.history.insert((set, Epoch(1)), configuration(0, 1, 1));
+        truth.history.insert((set, Epoch(2)), configuration(1, 2, 2));
+        truth.ancestors.insert((set, LossEpoch(1)), revision(1));
+        truth.note_rebuilt(set, &configuration(1, 9, 2));
+        assert!(!truth.survives(set, revision(2), LossEpoch(1)), "server 2 has recovered it");
+        truth.note_rebuilt(set, &configuration(1, 9, 1));
+        assert!(truth.survives(set, revision(2), LossEpoch(1)));
     }
 }
