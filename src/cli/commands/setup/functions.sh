@@ -36,6 +36,8 @@ prepare() {
         useradd --system --gid tandem --no-create-home --home-dir /nonexistent \
             --shell /usr/sbin/nologin tandem
     make_directory /etc/tandem
+    # The other units hide this directory only if it exists when they start.
+    make_directory /etc/tandem/archiver
 }
 
 install_binary() {
