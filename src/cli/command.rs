@@ -177,7 +177,7 @@ pub struct CommandEntry {
     /// None in a list that is short enough for `--help` to print without headings.
     pub heading: Option<&'static str>,
     pub subcommands: &'static [CommandEntry],
-    takes_namespace: bool,
+    pub takes_namespace: bool,
     augment: fn(clap::Command) -> clap::Command,
     /// None for a group of subcommands.
     validate: Option<ValidateFn>,

@@ -246,10 +246,13 @@ impl QuicEndpoint {
         let path = ConnectionProfile { remote: address, client, mode, streams: 0, keep_alive };
         config.transport_config(path.settings(&self.options));
         mode.announce(&mut config);
-        let connecting = self
-            .quinn
-            .connect_with(config, address, NODE_NAME)
-            .map_err(|error| not_started(error.to_string()))?;
+        let connecting = match self.quinn.connect_with(config, address, NODE_NAME) {
+            Ok(connecting) => connecting,
+            Err(quinn::ConnectError::EndpointStopping) => {
+                return Err(HandshakeError::Ended(CloseReason::Shutdown));
+            }
+            Err(error) => return Err(not_started(error.to_string())),
+        };
         let (live, options) = (&self.credentials, &*self.options);
         let handshake = Handshake { live, credentials: &credentials, options, rejections };
         handshake.dial(connecting, mode, expected, hello).await

@@ -10,8 +10,8 @@
 //! columns. The commands under "Examples:" must succeed, in order, on the example cluster, where a
 //! cluster test runs them. Commands under any other heading are only parsed.
 
-use clap::Command;
 use clap::builder::{StyledStr, Styles};
+use clap::{Arg, Command};
 
 use crate::command::CommandEntry;
 use crate::commands;
@@ -30,7 +30,20 @@ pub fn parser() -> Command {
     let options = parser.get_arguments().filter(|it| it.is_global_set() && it.get_id() != "output");
     let hidden: Vec<_> = options.map(|option| option.clone().hide(true).env(None)).collect();
     let hide = |it: Command| if it.get_name() == "demo" { it.args(&hidden) } else { it };
-    lay_out(parser.mut_subcommands(hide), commands::COMMANDS)
+    let namespace = hidden.iter().find(|it| it.get_id() == "namespace").expect("a global option");
+    let parser = hide_namespace(parser.mut_subcommands(hide), commands::COMMANDS, namespace);
+    lay_out(parser, commands::COMMANDS)
+}
+
+/// Replaces `--namespace` by its `hidden` copy in the commands that refuse it.
+fn hide_namespace(command: Command, entries: &'static [CommandEntry], hidden: &Arg) -> Command {
+    command.mut_subcommands(|it| match CommandEntry::find(entries, it.get_name()) {
+        Some(group) if it.has_subcommands() => hide_namespace(it, group.subcommands, hidden),
+        Some(entry) if !entry.takes_namespace && !it.get_arguments().any(|it| it == hidden) => {
+            it.arg(hidden)
+        }
+        _ => it,
+    })
 }
 
 fn lay_out(command: Command, entries: &'static [CommandEntry]) -> Command {
@@ -159,6 +172,17 @@ mod tests {
         assert!(safe.contains("backup") && !safe.contains("revive"), "{admin}");
         assert_eq!(dangerous.matches("revive").count(), 1, "{admin}");
         assert!(repl().contains("put, set") && !repl().contains("  lock "));
+    }
+
+    #[test]
+    fn only_the_commands_that_take_a_namespace_list_the_option() {
+        for (command, takes) in [("put", true), ("status", false), ("admin drain", false)] {
+            let text = help(&format!("tandem {command} --help"));
+            assert_eq!(text.contains("--namespace"), takes, "{text}");
+        }
+        for line in ["tandem --namespace shop status", "tandem status --namespace shop"] {
+            assert!(help(line).contains("`status` does not take --namespace"), "{line}");
+        }
     }
 
     #[test]

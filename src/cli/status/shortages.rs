@@ -9,8 +9,8 @@ use tandem_protocol::message::{
 use tandem_protocol::status::{ServerState, ServerStatus};
 use tandem_protocol::types::KeySet;
 use tandem_server::Exit;
-use tandem_server::status::hosts::DownHost;
-use tandem_server::status::{is_moving, obstacles};
+use tandem_server::status::hosts::{DownHost, start_server};
+use tandem_server::status::{ServerCondition, ServerSummary, is_moving, obstacles};
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -55,8 +55,17 @@ pub fn section(overview: &Overview) -> String {
     }
     shortages.retain(|shortage| !shortage.sets.is_empty());
     let mut text = String::new();
-    for host in DownHost::find(overview) {
+    let hosts = DownHost::find(overview);
+    for host in &hosts {
         text += &format!("\n{}. {}\n", host.summary(), host.remedy(overview));
+    }
+    for server in &overview.status.servers {
+        let health = ServerSummary::of(overview, server).health;
+        let is_down = matches!(health, ServerCondition::Stopped | ServerCondition::Dead);
+        if is_down && hosts.iter().all(|host| !host.servers.contains(&server.id)) {
+            let start = start_server(overview, server.id);
+            text += &format!("\nServer {} is down. {start}.\n", server.id.0);
+        }
     }
     text += &table_with_servers(&shortages, &overview.status.servers);
     text += &moves;

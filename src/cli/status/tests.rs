@@ -2,7 +2,7 @@
 //! Method: a small status, healthy and with one defect at a time.
 
 use tandem_protocol::message::{
-    BlockedKeySets, ClusterDetails, MetaserverSpace, Obstacle, Overview, ProcessExit,
+    BlockedKeySets, ClusterDetails, Installation, MetaserverSpace, Obstacle, Overview, ProcessExit,
     ReplicaShortage, SetLoss, ShortageAction, UnknownSection,
 };
 use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
@@ -201,6 +201,26 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
     assert_eq!(json["shortages"][1]["within_ms"], 47_100);
     assert_eq!(json["recoveries"][0]["took_ms"]["copy_primary"], 300);
     assert_eq!((&json["ready"], &json["sets"][1]["state"]), (&false.into(), &"lost".into()));
+}
+
+#[test]
+fn a_server_that_is_down_is_shown_with_the_command_that_starts_it() {
+    let mut overview = Overview { status: healthy(), ..Overview::default() };
+    overview.deployment.installation = Installation::Setup;
+    overview.status.servers = [(1, ServerState::Up), (2, ServerState::Dead)]
+        .map(|(id, state)| ServerStatus {
+            id: ServerId(id),
+            incarnation: Incarnation(1),
+            state,
+            primary_of: 0,
+            secondary_of: 0,
+            learner_of: 0,
+            process: 4242,
+        })
+        .into();
+    let table = table(&overview, false);
+    let remedy = "Server 2 is down. Run `systemctl restart tandem-server@2`.";
+    assert!(table.contains(remedy) && !table.contains("tandem-server@1"), "{table}");
 }
 
 #[test]

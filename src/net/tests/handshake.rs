@@ -78,6 +78,16 @@ fn a_server_that_shuts_down_does_not_signal_overload() {
 }
 
 #[test]
+fn a_dial_during_the_own_shutdown_reports_the_shutdown() {
+    on_one_thread(async {
+        let (server, dialler) = server_and_dialler(SERVER_2);
+        dialler.shutdown().await;
+        let error = dialler.dial(server.address, &identity(SERVER_1), hello()).await.err();
+        assert_eq!(error, Some(HandshakeError::Ended(CloseReason::Shutdown)));
+    });
+}
+
+#[test]
 fn a_dial_that_times_out_is_reported_as_abandoned() {
     on_one_thread(async {
         let authority = TestCa::new("demo");

@@ -195,6 +195,8 @@ pub async fn maintain_control_link(
                 }
                 sleep(BACKOFF_REVOKED).await;
             }
+            // This process is stopping, so the metaserver is not at fault.
+            Err(HandshakeError::Ended(CloseReason::Shutdown)) => {}
             Err(error) => {
                 let is_outdated =
                     matches!(error, HandshakeError::Refused(HelloRefusal::OutdatedVoters));
