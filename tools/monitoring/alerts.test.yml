@@ -164,3 +164,45 @@ tests:
       - expr: ALERTS{alertname=~"TandemArchive.*"}
         eval_time: 12m
         exp_samples: []
+  - name: a dead archiver alerts until it is no scrape target
+    interval: 1m
+    input_series:
+      - { series: 'tandem_archive_latest_seconds{job="t", instance="dead"}', values: 0 60 stale }
+      - { series: 'up{job="t", instance="dead"}', values: 1 1 0x10 stale }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="TandemArchiveStalled", alertstate="firing"})
+        eval_time: 9m
+        exp_samples: [{ labels: '{instance="dead"}', value: 1 }]
+      - { expr: 'ALERTS{alertname="TandemArchiveStalled"}', eval_time: 14m, exp_samples: [] }
+  - name: an alert keeps firing through a failover, and resolves with the new metaserver's value
+    interval: 1m
+    input_series:
+      - { series: 'tandem_key_sets_missing_copies{team="db", instance="a"}', values: 3x12 stale }
+      - { series: 'tandem_key_sets_missing_copies{team="db", instance="b"}', values: _x14 3 0 }
+    alert_rule_test:
+      - alertname: TandemCopiesMissing
+        eval_time: 13m
+        exp_alerts: &copies
+          - exp_labels: { team: db, severity: warning }
+            exp_annotations:
+              summary: 3 key sets have fewer replicas than configured
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-server-is-down"
+      - { alertname: TandemCopiesMissing, eval_time: 14m, exp_alerts: *copies }
+      - { alertname: TandemCopiesMissing, eval_time: 15m, exp_alerts: [] }
+  - name: a certificate's alert names its owner
+    interval: 1m
+    input_series:
+      - { series: 'tandem_certificate_ends_seconds{instance="a", process="server-3"}', values: 240x5 }
+      - { series: 'tandem_certificate_ends_seconds{instance="b"}', values: 60x5 }
+    alert_rule_test:
+      - alertname: TandemCertificateEnds
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { instance: a, process: server-3, severity: warning }
+            exp_annotations:
+              summary: A certificate of server-3 expires in 1m 0s
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"
+          - exp_labels: { instance: b, severity: warning }
+            exp_annotations:
+              summary: A certificate of b has expired
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"

@@ -1,5 +1,9 @@
 # Alerts for Prometheus. Each `runbook_url` names a section of docs/runbook.md, at the path where the
 # Debian package installs it. If you publish the manual, replace that prefix.
+#
+# Only the active metaserver exports the cluster's metrics, so a failover changes their target. The
+# rules with `without (instance, pod)` keep firing through it, and do not wait for `for` again. They
+# use the previous target's last sample until the next target is scraped.
 groups:
   - name: tandem
     rules:
@@ -60,14 +64,22 @@ groups:
           summary: "Server {{ $labels.server }} is full and rejects writes that need more space"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-disk-is-full"
       - alert: TandemServerFilling
-        expr: tandem_server_space_used_ratio >= 0.85
+        expr: |
+          max without (instance, pod) (
+            tandem_server_space_used_ratio
+            or ignoring (instance, pod) last_over_time(tandem_server_space_used_ratio[2m])
+          ) >= 0.85
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is {{ $value | humanizePercentage }} full"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-disk-is-full"
       - alert: TandemServerDown
-        expr: tandem_server_up == 0
+        expr: |
+          max without (instance, pod) (
+            tandem_server_up
+            or ignoring (instance, pod) last_over_time(tandem_server_up[2m])
+          ) == 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -81,28 +93,44 @@ groups:
           summary: "Keys on {{ $labels.instance }} are locked until key set {{ $labels.key_set }} is available"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#key-sets-are-unavailable"
       - alert: TandemStandbyMissing
-        expr: tandem_metaserver_up == 0
+        expr: |
+          max without (instance, pod) (
+            tandem_metaserver_up
+            or ignoring (instance, pod) last_over_time(tandem_metaserver_up[2m])
+          ) == 0
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "Metaserver {{ $labels.metaserver }} is not registered as a standby and cannot take over"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-metaserver-is-missing"
       - alert: TandemNoHostFailureTolerated
-        expr: tandem_tolerated_failures{domain="host"} == 0
+        expr: |
+          max without (instance, pod) (
+            tandem_tolerated_failures{domain="host"}
+            or ignoring (instance, pod) last_over_time(tandem_tolerated_failures{domain="host"}[2m])
+          ) == 0
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "The cluster would not survive the loss of one host"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#the-cluster-is-at-risk"
       - alert: TandemAtRisk
-        expr: tandem_risk == 1
+        expr: |
+          max without (instance, pod) (
+            tandem_risk
+            or ignoring (instance, pod) last_over_time(tandem_risk[2m])
+          ) == 1
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: "The deployment has a weakness: {{ $labels.risk }}"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#the-cluster-is-at-risk"
       - alert: TandemCopiesMissing
-        expr: tandem_key_sets_missing_copies > 0
+        expr: |
+          max without (instance, pod) (
+            tandem_key_sets_missing_copies
+            or ignoring (instance, pod) last_over_time(tandem_key_sets_missing_copies[2m])
+          ) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -113,17 +141,25 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: >-
+            A certificate of {{ or $labels.process $labels.instance }}
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"
       - alert: TandemSidecarCertificateEnds
         expr: tandem_sidecar_certificate_ends_seconds - time() < 14 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "A sidecar's certificate for {{ $labels.identity }} expires in {{ $value | humanizeDuration }}"
+          summary: >-
+            A sidecar's certificate for {{ $labels.identity }}
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-certificate-expires"
       - alert: TandemServerUnreachable
-        expr: tandem_server_cut_off_sidecars > 0
+        expr: |
+          max without (instance, pod) (
+            tandem_server_cut_off_sidecars
+            or ignoring (instance, pod) last_over_time(tandem_server_cut_off_sidecars[2m])
+          ) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -136,7 +172,11 @@ groups:
           summary: "Server {{ $labels.server }} has found damaged data: check its disk and memory"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
       - alert: TandemScrubOverdue
-        expr: tandem_scrub_overdue > 0
+        expr: |
+          max without (instance, pod) (
+            tandem_scrub_overdue
+            or ignoring (instance, pod) last_over_time(tandem_scrub_overdue[2m])
+          ) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -163,15 +203,23 @@ groups:
         annotations:
           summary: "The size limit of the archive on {{ $labels.instance }} is too low for its retention period"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#backups-are-old"
+      # A dead archiver exports nothing, so its last sample counts while it is a scrape target.
       - alert: TandemArchiveStalled
-        expr: tandem_archive_disk_full > 0 or time() - tandem_archive_latest_seconds > 300
+        expr: |
+          tandem_archive_disk_full > 0
+          or time() - tandem_archive_latest_seconds > 300
+          or (time() - last_over_time(tandem_archive_latest_seconds[2d]) > 300 and on (job, instance) up)
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "The archive on {{ $labels.instance }} has a full disk, or lacks the latest writes"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#backups-are-old"
       - alert: TandemBackupOld
-        expr: time() - tandem_last_backup_seconds > 2 * 86400
+        expr: |
+          time() - max without (instance, pod) (
+            tandem_last_backup_seconds
+            or ignoring (instance, pod) last_over_time(tandem_last_backup_seconds[2m])
+          ) > 2 * 86400
         for: 1m
         labels: { severity: warning }
         annotations:
