@@ -163,7 +163,7 @@ impl StatusReporter<'_> {
             ShortageAction::Waited
         } else if state.available(server).is_some() {
             ShortageAction::Copied
-        } else if !state.in_grace_period() && !self.has_receiver(row) {
+        } else if !state.in_grace_period() && !self.has_receivers(row) {
             ShortageAction::NoRoom
         } else if !self.placement.is_vacating(state, server) {
             let within =
@@ -177,15 +177,18 @@ impl StatusReporter<'_> {
         }
     }
 
-    /// Whether a running server with space has no replica of the key set yet.
-    fn has_receiver(&self, row: &SetRow) -> bool {
+    /// Whether each target replica that is down has its own receiver: a running server with space
+    /// that has no replica of the key set yet.
+    fn has_receivers(&self, row: &SetRow) -> bool {
         let state = self.state;
-        state.registry.listed().any(|server| {
+        let receivers = state.registry.listed().filter(|&server| {
             !row.target.contains(&server)
                 && state.is_eligible(server)
                 && state.available(server).is_some()
                 && self.placement.usage().level(server) < SpaceLevel::High
-        })
+        });
+        let missing = row.target.iter().filter(|&&server| state.available(server).is_none());
+        receivers.count() >= missing.count()
     }
 }
 

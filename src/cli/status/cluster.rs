@@ -2,8 +2,8 @@
 
 use tandem_protocol::message::Overview;
 use tandem_server::status::{
-    DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, ToleratedFailures,
-    last_backup, read_only_sets,
+    DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_EFFECT, STATE_LOST_REMEDY,
+    ToleratedFailures, last_backup, read_only_sets,
 };
 
 use super::servers::time_with_age;
@@ -21,7 +21,10 @@ pub fn line(overview: &Overview) -> String {
     let all = if cluster.is_everywhere { ", on all servers" } else { "" };
     let mut text = format!("replicas: {}{all}{floor}; last backup: {backup}\n", cluster.replicas);
     if cluster.is_state_lost {
-        text += &format!("WARNING: {STATE_LOST}. {STATE_LOST_REMEDY}\n");
+        text += &format!(
+            "WARNING: {STATE_LOST}, which this status does not show. {STATE_LOST_EFFECT} \
+             {STATE_LOST_REMEDY} See docs/runbook.md#the-metaservers-state-is-lost\n"
+        );
     }
     let read_only = read_only_sets(overview).len();
     if read_only > 0 {

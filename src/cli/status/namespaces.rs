@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 
 use tandem_protocol::message::{NamespaceStatus, Overview};
+use tandem_server::status::KeySetCondition;
+use tandem_server::status::namespaces::key_set_fault;
 
 use super::columns::Align::{Left, Right};
 use super::columns::{self, Column};
@@ -23,13 +25,16 @@ const HEADER: [Column; 9] = [
     ("slow/min", Right),
 ];
 
-/// The namespaces that are full, and then the largest.
+/// The namespaces that are full or have a failing key set, and then the largest.
 pub(super) fn section(overview: &Overview) -> String {
     let mut shown = Vec::from_iter(&overview.namespaces);
     if shown.is_empty() {
         return String::new();
     }
-    shown.sort_by_key(|it| Reverse((it.size.fills(&it.options), it.size.bytes)));
+    let sets = KeySetCondition::of_all(overview);
+    shown.sort_by_cached_key(|it| {
+        Reverse((it.size.fills(&it.options), key_set_fault(it, &sets).is_some(), it.size.bytes))
+    });
     let more = match shown.split_off(shown.len().min(SHOWN_MAX)).len() {
         0 => String::new(),
         count => format!("and {count} more; see `tandem namespace list`\n"),
@@ -60,7 +65,12 @@ pub fn table<'a>(
         });
     let mut text = columns::render(&HEADER, rows);
     let capacity = overview.spaces.iter().map(|(_, space)| space.capacity).min();
-    for NamespaceStatus { name, key_set, options, size, .. } in namespaces {
+    let sets = KeySetCondition::of_all(overview);
+    for namespace in namespaces {
+        let NamespaceStatus { name, key_set, options, size, .. } = namespace;
+        if let Some(fault) = key_set_fault(namespace, &sets) {
+            text += &format!("AFFECTED: {name}: {fault}.\n");
+        }
         if size.fills(options) {
             text += &format!(
                 "FULL: {name} refuses its applications' writes that add data. Delete keys, or run \

@@ -9,6 +9,7 @@ use tandem_protocol::message::{Overview, ServerActivity};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::Span;
+use tandem_server::status::hosts::server_host_name;
 use tandem_server::status::{ServerSummary, of_server, timestamp};
 use time::OffsetDateTime;
 
@@ -29,7 +30,7 @@ const DETAILS: [Column; 7] = [
     ("requests/s", Right),
 ];
 
-/// The state, the replicas and the space usage of each server.
+/// The state, the replicas, the host and the space usage of each server.
 pub fn replicas(overview: &Overview) -> String {
     let header = [
         ("server", Left),
@@ -39,6 +40,7 @@ pub fn replicas(overview: &Overview) -> String {
         ("secondary", Right),
         ("learner", Right),
         ("process", Right),
+        ("host", Left),
         ("space used", Left),
     ];
     let row = |it: &ServerStatus| {
@@ -50,6 +52,7 @@ pub fn replicas(overview: &Overview) -> String {
             it.secondary_of.to_string(),
             it.learner_of.to_string(),
             it.process.to_string(),
+            server_host_name(overview, it.id).unwrap_or(UNKNOWN).to_owned(),
             of_server(&overview.spaces, it.id).as_ref().map_or(NONE.to_owned(), space),
         ]
     };

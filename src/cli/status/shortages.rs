@@ -9,8 +9,10 @@ use tandem_protocol::message::{
 use tandem_protocol::status::{ServerState, ServerStatus};
 use tandem_protocol::types::KeySet;
 use tandem_server::Exit;
-use tandem_server::status::hosts::{DownHost, start_server};
-use tandem_server::status::{ServerCondition, ServerSummary, is_moving, obstacles};
+use tandem_server::status::hosts::{DownHost, partition_advice, start_server};
+use tandem_server::status::{
+    EMPTY_DISK_ADVICE, ServerCondition, ServerSummary, awaited_servers, is_moving, obstacles,
+};
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -53,7 +55,12 @@ pub fn section(overview: &Overview) -> String {
             moves += &format!("\nserver {}: receiving {replicas} in a move\n", shortage.server.0);
         }
     }
-    shortages.retain(|shortage| !shortage.sets.is_empty());
+    shortages.retain(|it| !it.sets.is_empty() && it.next != ShortageAction::Waited);
+    let awaited = awaited_servers(overview);
+    shortages.extend(awaited.iter().map(|(&server, sets)| {
+        let sets = sets.iter().copied().collect();
+        ReplicaShortage { server, sets, next: ShortageAction::Waited }
+    }));
     let mut text = String::new();
     let hosts = DownHost::find(overview);
     for host in &hosts {
@@ -64,10 +71,14 @@ pub fn section(overview: &Overview) -> String {
         let is_down = matches!(health, ServerCondition::Stopped | ServerCondition::Dead);
         if is_down && hosts.iter().all(|host| !host.servers.contains(&server.id)) {
             let start = start_server(overview, server.id);
-            text += &format!("\nServer {} is down. {start}.\n", server.id.0);
+            let advice = partition_advice(overview, server);
+            text += &format!("\nServer {} is down. {start}.{advice}\n", server.id.0);
         }
     }
     text += &table_with_servers(&shortages, &overview.status.servers);
+    if !awaited.is_empty() {
+        text += &format!("{EMPTY_DISK_ADVICE}\n");
+    }
     text += &moves;
     for (summary, remedy) in obstacles::unexplained(overview).map(obstacles::describe) {
         text += &format!("\n{summary} {remedy}\n");

@@ -3,6 +3,7 @@
 use tandem_os::clock;
 use tandem_protocol::message::{CertificateValidity, Overview, SidecarStatus};
 use tandem_server::status::reachability::{UNREACHABLE_REMEDY, describe};
+use tandem_server::status::sidecars::{NO_SIDECAR, SILENT_REMEDY, describe_silent, has_no_sidecar};
 
 use super::certificates::in_days;
 use super::columns::Align::{Left, Right};
@@ -24,6 +25,9 @@ const HEADER: [Column; 10] = [
 /// One line for each user of each sidecar, and one for each server that sidecars cannot reach.
 pub fn table(overview: &Overview) -> String {
     let sidecars = &overview.sidecars;
+    if has_no_sidecar(overview) {
+        return format!("\n{NO_SIDECAR}\n");
+    }
     if sidecars.is_empty() {
         return String::new();
     }
@@ -44,8 +48,11 @@ pub fn table(overview: &Overview) -> String {
         ]
     });
     let mut text = format!("\n{}", columns::render(&HEADER, rows));
+    if let Some(summary) = describe_silent(sidecars.iter()) {
+        text += &format!("SILENT: {summary} {SILENT_REMEDY}\n");
+    }
     for server in &overview.unreachable_servers {
-        text += &format!("UNREACHABLE: {} {UNREACHABLE_REMEDY}\n", describe(server));
+        text += &format!("UNREACHABLE: {} {UNREACHABLE_REMEDY}\n", describe(overview, server));
     }
     text
 }

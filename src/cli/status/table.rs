@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use tandem_protocol::message::{ElasticReport, MetaserverSpace, Overview, ProcessExit};
 use tandem_protocol::records::Recovery;
-use tandem_protocol::space::{SpaceLevel, SpaceUsage};
+use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
 use tandem_protocol::status::SetStatus;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use tandem_server::safety::ETCD_REMEDY;
+use tandem_server::status::hosts::active_metaserver_name;
 use tandem_server::status::{
-    CLOCK_SKEW_REMEDY, CertificateStatusReport, is_in_etcd, is_moving, is_under_replicated,
-    obstacles, resource, set_state, step,
+    CLOCK_SKEW_REMEDY, CertificateStatusReport, KeySetCondition, is_in_etcd, is_moving,
+    is_under_replicated, obstacles, resource, set_state, step,
 };
 
 use super::{
@@ -31,7 +32,8 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     text.push_str(&servers::details(overview, false));
     text.push_str(&metaservers::table(overview));
     if let Some(own) = &overview.metaserver_space {
-        text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
+        let name = active_metaserver_name(overview);
+        text.push_str(&metaserver_space_line(own, name.as_deref(), is_in_etcd(overview)));
     }
     text.push_str(&super::namespaces::section(overview));
     text.push_str(&sidecars::table(overview));
@@ -110,6 +112,7 @@ pub fn summary(overview: &Overview) -> String {
     let sets = &overview.status.sets;
     let count = |wanted: fn(&SetStatus) -> bool| sets.iter().filter(|it| wanted(it)).count();
     let under_replicated = sets.iter().filter(|it| is_under_replicated(overview, it)).count();
+    let conditions = KeySetCondition::of_all(overview);
     let mut line = counted(sets.len(), "key set");
     let parts = [
         (count(|it| it.open), "open"),
@@ -118,6 +121,7 @@ pub fn summary(overview: &Overview) -> String {
         (count(|it| it.state == SetState::Unborn), "not created"),
         (count(|it| it.state == SetState::Unavailable), "UNAVAILABLE"),
         (count(|it| it.state == SetState::Lost), "LOST"),
+        (conditions.iter().filter(|&&it| it == KeySetCondition::Full).count(), "FULL"),
     ];
     for (index, (count, state)) in parts.into_iter().enumerate() {
         // The healthy counts are always shown, the others only if they are not zero.
@@ -168,22 +172,28 @@ fn exit_line(text: &mut String, it: &ProcessExit) {
 }
 
 /// A warning about the space for the metaserver's state, if there is one.
-pub fn metaserver_space_line(own: &MetaserverSpace, is_in_etcd: bool) -> String {
+pub fn metaserver_space_line(
+    own: &MetaserverSpace,
+    name: Option<&str>,
+    is_in_etcd: bool,
+) -> String {
     let share = own.space.per_mille() / 10;
-    let directory = &own.directory;
+    let place =
+        name.map(|name| format!(" (metaserver {})", name.escape_debug())).unwrap_or_default();
+    let remedy =
+        format!("free space on the file system of {}, outside that directory", own.directory);
     match own.space.level {
         _ if own.waits && is_in_etcd => {
             format!("\nmetaserver: etcd is FULL, and no key set can fail over; {ETCD_REMEDY}\n")
         }
         _ if own.waits => format!(
-            "\nmetaserver: disk is FULL, and no key set can fail over until you free space in \
-             {directory}\n"
+            "\nmetaserver: disk is FULL{place}, and no key set can fail over until you {remedy}\n"
         ),
         // The state is in etcd, so the local disk does not limit the metaserver.
         _ if is_in_etcd => String::new(),
         SpaceLevel::Ok => String::new(),
         SpaceLevel::Soft | SpaceLevel::High | SpaceLevel::Hard => {
-            format!("\nmetaserver: disk is {share}% full; free space in {directory}\n")
+            format!("\nmetaserver: disk is {share}% full{place}; {remedy}\n")
         }
     }
 }
@@ -197,6 +207,10 @@ pub fn space(it: &SpaceUsage) -> String {
         SpaceLevel::Ok => amount,
         SpaceLevel::Soft => format!("{amount}, filling up"),
         SpaceLevel::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
+        SpaceLevel::Hard if it.of == Resource::Disk => {
+            let cause = "FULL with its next checkpoint";
+            format!("{amount}, {cause}: rejects writes that add data; free space")
+        }
         SpaceLevel::Hard => format!("{amount}, FULL: rejects writes that add data; free space"),
     }
 }

@@ -2,8 +2,8 @@
 //! Method: a small status, healthy and with one defect at a time.
 
 use tandem_protocol::message::{
-    BlockedKeySets, ClusterDetails, Installation, MetaserverSpace, Obstacle, Overview, ProcessExit,
-    ReplicaShortage, SetLoss, ShortageAction, UnknownSection,
+    BlockedKeySets, ClusterDetails, Installation, MetaserverSpace, NamespaceStatus, Obstacle,
+    Overview, ProcessExit, ReplicaShortage, SetLoss, ShortageAction, UnknownSection,
 };
 use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
@@ -88,8 +88,9 @@ fn a_moving_key_set_is_under_replicated_only_if_a_replica_is_down() {
 fn a_full_local_disk_is_no_warning_when_the_state_is_in_etcd() {
     let space = SpaceUsage { level: SpaceLevel::Hard, of: Resource::Disk, used: 96, capacity: 100 };
     let own = MetaserverSpace { space, directory: "/state/meta".to_owned(), waits: false };
-    assert!(metaserver_space_line(&own, false).contains("free space in /state/meta"));
-    assert_eq!(metaserver_space_line(&own, true), "");
+    let line = metaserver_space_line(&own, Some("1 on node-4"), false);
+    assert!(line.contains("1 on node-4); free space on the file system of /state/meta"), "{line}");
+    assert_eq!(metaserver_space_line(&own, None, true), "");
 }
 
 #[test]
@@ -181,7 +182,7 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         "s2.2",
         "251 ms",
         "96% of 100 B disk, FULL",
-        "until you free space in /state/meta",
+        "until you free space on the file system of /state/meta",
         "server 2: rebuilding 2 replicas",
         "does not return within 48s",
         "no other running server can take",
@@ -239,4 +240,24 @@ fn a_blocked_repair_is_shown_with_its_obstacle() {
     let shown = &json(&overview)["obstacles"][0];
     assert_eq!(shown["obstacle"], "copy-stalled");
     assert_eq!((&shown["servers"], &shown["sets"]), (&vec![1, 3].into(), &vec![1].into()));
+}
+
+#[test]
+fn an_unavailable_key_set_names_its_namespaces_and_only_its_current_replicas() {
+    let mut overview = Overview { status: healthy(), ..Overview::default() };
+    let primary = Member { server: ServerId(3), incarnation: Incarnation(1) };
+    let (loss_epoch, secondaries) = (LossEpoch::default(), Vec::new());
+    let configuration = Some(Configuration { loss_epoch, epoch: Epoch(2), primary, secondaries });
+    overview.status.sets[1] = SetStatus { configuration, open: false, ..set(1) };
+    for (server, name, set) in [(2, "blog", 0), (3, "shop", 1)] {
+        let (server, next) = (ServerId(server), ShortageAction::Waited);
+        overview.shortages.push(ReplicaShortage { server, sets: vec![KeySet(1)], next });
+        let (name, key_set) = (name.to_owned(), Some(KeySet(set)));
+        let (options, size, activity) = Default::default();
+        overview.namespaces.push(NamespaceStatus { name, key_set, options, size, activity });
+    }
+    let table = table(&overview, false);
+    assert!(table.contains("server 3: 1 key set unavailable"), "{table}");
+    assert!(table.contains("AFFECTED: shop: key set unavailable"), "{table}");
+    assert!(!table.contains("server 2:") && !table.contains("AFFECTED: blog"), "{table}");
 }

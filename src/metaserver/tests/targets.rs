@@ -96,6 +96,19 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
 }
 
 #[test]
+fn one_receiver_is_not_promised_to_two_servers() {
+    let mut cluster = MetaHarness::initialized(settings(4, 16, 3));
+    cluster.kill(3);
+    cluster.kill(4);
+    cluster.run(Span::from_millis(2_000));
+    let found = cluster.meta.overview(cluster.now).shortages;
+    let promised = found.iter().filter(|it| it.next != ShortageAction::NoRoom);
+    let mut sets = Vec::from_iter(promised.flat_map(|it| &it.sets));
+    sets.sort_unstable();
+    assert!(!found.is_empty() && sets.windows(2).all(|it| it[0] != it[1]), "{found:?}");
+}
+
+#[test]
 fn a_server_that_returns_late_gets_its_share_and_moves_then_stop() {
     let mut cluster = MetaHarness::initialized(settings(3, 18, 2));
     cluster.kill(1);

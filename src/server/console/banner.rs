@@ -10,11 +10,13 @@ use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::status::ServerStatus;
 
 use super::counted;
-use super::key_sets::KeySetCondition;
 use super::problems::ProblemSeverity::{Critical, Warning};
 use super::problems::{Problem, ProblemSeverity};
-use crate::status::reachability::affects_most_sidecars;
-use crate::status::{self, ServerCondition, ServerSummary, ToleratedFailures, of_server};
+use crate::status::reachability::{self, affects_most_sidecars};
+use crate::status::sidecars::{NO_SIDECAR, has_no_sidecar};
+use crate::status::{
+    self, KeySetCondition, ServerCondition, ServerSummary, ToleratedFailures, of_server,
+};
 
 const UNKNOWN: &str = "–";
 
@@ -23,7 +25,7 @@ pub struct Banner {
     /// `None` if there is no problem.
     pub health: Option<ProblemSeverity>,
     pub headline: String,
-    /// Says that requests are still served, despite a problem.
+    /// Says that requests are still served despite a problem, and whether no sidecar runs.
     pub reassurance: Option<String>,
     pub servers: Tile,
     pub metaservers: Tile,
@@ -39,7 +41,7 @@ pub struct Tile {
 }
 
 /// A word for an item of a tile that is not simply in order.
-type Remark = (&'static str, Option<ProblemSeverity>);
+pub type Remark = (&'static str, Option<ProblemSeverity>);
 
 impl Banner {
     /// `problems` has the most severe first.
@@ -50,11 +52,16 @@ impl Banner {
             Some(problem) => (problem.first_sentence().to_owned(), availability),
             None => (availability.unwrap_or_default(), None),
         };
+        let reassurance = match reassurance {
+            _ if !has_no_sidecar(overview) => reassurance,
+            Some(text) => Some(format!("{text} {NO_SIDECAR}")),
+            None => Some(NO_SIDECAR.to_owned()),
+        };
         if status::is_state_lost(overview) {
             // The empty state says nothing about the cluster.
             let [servers, key_sets, tolerance] = [(); 3].map(|()| Tile::new(UNKNOWN, "not known"));
             let metaservers = Tile { severity: health, ..Tile::new(UNKNOWN, "state lost") };
-            let reassurance = None;
+            let reassurance = Some(status::STATE_LOST_EFFECT.to_owned());
             return Banner {
                 health,
                 headline,
@@ -132,7 +139,7 @@ fn servers(overview: &Overview) -> Tile {
         .with_remarks(remarks)
 }
 
-fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remark> {
+pub fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remark> {
     let health = ServerSummary::of(overview, server).health;
     let level = of_server(&overview.spaces, server.id).map_or(SpaceLevel::Ok, |it| it.level);
     let unreachable = overview.unreachable_servers.iter().find(|it| it.worker.server == server.id);
@@ -140,7 +147,10 @@ fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remark> {
         _ if !health.is_running() => Some((health.name(), Some(Warning))),
         (SpaceLevel::Hard, _) => Some(("full", Some(Critical))),
         (_, Some(server)) if affects_most_sidecars(server) => Some(("unreachable", Some(Critical))),
-        (_, Some(_)) => Some(("partly unreachable", Some(Warning))),
+        (_, Some(server)) => {
+            let is_critical = reachability::is_critical(overview, server);
+            Some(("partly unreachable", Some(if is_critical { Critical } else { Warning })))
+        }
         (SpaceLevel::Soft | SpaceLevel::High, None) => Some(("low on space", Some(Warning))),
         (SpaceLevel::Ok, None) => (health != ServerCondition::Up).then(|| (health.name(), None)),
     }
@@ -168,8 +178,11 @@ fn metaservers(overview: &Overview) -> Tile {
 
 fn key_sets(sets: &[KeySetCondition]) -> Tile {
     let others = sets.iter().filter(|&&condition| condition != KeySetCondition::Healthy);
+    let remark = |condition: &KeySetCondition| {
+        (condition.name(), Some(if condition.is_critical() { Critical } else { Warning }))
+    };
     Tile::new(sets.len().to_string(), if sets.is_empty() { "not created" } else { "all healthy" })
-        .with_remarks(others.map(|condition| (condition.name(), condition.severity())))
+        .with_remarks(others.map(remark))
 }
 
 fn tolerance(overview: &Overview, health: Option<ProblemSeverity>) -> Tile {

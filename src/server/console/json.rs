@@ -5,11 +5,10 @@ use tandem_protocol::message::Overview;
 use tandem_protocol::records::Recovery;
 use tandem_protocol::status::SetStatus;
 
-use super::banner::Banner;
+use super::banner::{Banner, server_remark};
 use super::events::EventLog;
-use super::key_sets::KeySetCondition;
 use super::problems::{self, Problem, ProblemSeverity};
-use crate::status::{self, hosts};
+use crate::status::{self, KeySetCondition, hosts, namespaces};
 
 /// The fields that have the same content as in `tandem status -o json`.
 const STATUS_FIELDS: [&str; 14] = [
@@ -34,7 +33,7 @@ pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> V
     let problems = problems::find(overview, now);
     let conditions = KeySetCondition::of_all(overview);
     let banner = Banner::new(overview, &problems, &conditions);
-    let sets = overview.status.sets.iter().zip(conditions);
+    let sets = overview.status.sets.iter().zip(conditions.iter().copied());
     let sets = sets.map(|(set, condition)| key_set(overview, set, condition));
     let recoveries = overview.status.recoveries.iter().rev().map(|it| recovery(it, events));
     let mut shown = json!({
@@ -57,6 +56,15 @@ pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> V
     }
     for (index, server) in overview.status.servers.iter().enumerate() {
         shown["servers"][index]["host"] = hosts::server_host_name(overview, server.id).into();
+        if let Some((word, Some(severity))) = server_remark(overview, server) {
+            shown["servers"][index]["remark"] = json!({ "word": word, "tone": severity.name() });
+        }
+        let mut copies = overview.losses.iter().flat_map(|loss| &loss.copies);
+        shown["servers"][index]["has_stale_replicas"] = copies.any(|it| it.0 == server.id).into();
+    }
+    for (index, namespace) in overview.namespaces.iter().enumerate() {
+        let fault = namespaces::key_set_fault(namespace, &conditions);
+        shown["namespaces"][index]["fault"] = fault.into();
     }
     for (index, metaserver) in status::metaservers(overview).iter().enumerate() {
         let host = hosts::metaserver_host_name(overview, metaserver);
@@ -67,7 +75,11 @@ pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> V
 
 /// The response of a standby, which knows at most the address of the active metaserver.
 pub fn standby(active_address: Option<&str>) -> Value {
-    json!({ "standby": true, "active_host": active_address.and_then(hosts::remote_host) })
+    json!({
+        "standby": true,
+        "knows_active": active_address.is_some(),
+        "active_host": active_address.and_then(hosts::remote_host),
+    })
 }
 
 fn problem(it: &Problem) -> Value {

@@ -7,13 +7,11 @@
 //! | `json` | the content of `/console.json` |
 //! | `problems` | the cluster's problems, each with its remedy |
 //! | `banner` | the health, the headline and the tiles |
-//! | `key_sets` | the condition of each key set |
 //! | `events` | the event log |
 
 mod banner;
 pub mod events;
 pub mod json;
-mod key_sets;
 mod problems;
 
 /// The console loads only its own files. Trusted Types make the browser reject any script that

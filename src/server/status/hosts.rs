@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use tandem_config::Address;
-use tandem_protocol::message::{Installation, MetaserverState, MetaserverStatus, Overview};
+use tandem_protocol::message::{
+    Installation, MetaserverState, MetaserverStatus, Overview, ShortageAction,
+};
+use tandem_protocol::status::{ServerState, ServerStatus};
 use tandem_protocol::types::ServerId;
 
 use super::tolerance::server_host;
@@ -66,8 +69,6 @@ impl<'a> DownHost<'a> {
     #[must_use]
     pub fn remedy(&self, overview: &Overview) -> String {
         let name = self.name;
-        let replace = self.servers.iter().map(|id| format!("`tandem admin replace {}`", id.0));
-        let replace = replace.collect::<Vec<String>>().join(" and ");
         match overview.deployment.installation {
             Installation::Setup => format!(
                 "Start {name}, or check its network and `systemctl status 'tandem-*'`. If it is \
@@ -76,18 +77,61 @@ impl<'a> DownHost<'a> {
             ),
             Installation::Systemd => format!(
                 "Start {name}, or check its network and `systemctl status 'tandem-*'`. If it is \
-                 permanently lost, run {replace}."
+                 permanently lost, {}.",
+                self.replacement(overview)
             ),
-            Installation::Kubernetes => format!(
-                "Check its pod and node with `kubectl get pods -o wide`. If its volume is \
-                 permanently lost, run {replace}."
-            ),
+            Installation::Kubernetes => "Check its pod and node with `kubectl get pods -o wide`. \
+                 If its volume is permanently lost, delete its claim and its pod."
+                .to_owned(),
             Installation::Manual => format!(
                 "Start {name} and its processes, or check its network. If it is permanently lost, \
-                 run {replace}."
+                 {}.",
+                self.replacement(overview)
             ),
         }
     }
+
+    /// The steps that remain to replace the host's processes by hand.
+    fn replacement(&self, overview: &Overview) -> String {
+        let servers = self.servers.iter().map(|&server| {
+            let id = server.0;
+            let own = overview.shortages.iter().filter(|it| it.server == server);
+            let actions = Vec::from_iter(own.map(|it| it.next));
+            if actions.iter().any(|it| matches!(it, ShortageAction::Replaced { .. })) {
+                format!("run `tandem admin replace {id}`")
+            } else if actions.is_empty() {
+                format!("run `tandem admin remove {id}`")
+            } else {
+                format!("add a server in place of server {id}")
+            }
+        });
+        let metaservers = self
+            .metaservers
+            .iter()
+            .map(|id| format!("move metaserver {id} to another host as in docs/metaservers.md"));
+        Vec::from_iter(servers.chain(metaservers)).join(", and ")
+    }
+}
+
+/// A sentence with a leading space for a server that may only be cut off, else empty.
+#[must_use]
+pub fn partition_advice(overview: &Overview, server: &ServerStatus) -> &'static str {
+    let summary = ServerSummary::of(overview, server);
+    let has_exited = summary.health == ServerCondition::Stopped
+        || summary.details.is_some_and(|it| it.is_port_closed);
+    if server.state == ServerState::Suspected && !has_exited {
+        " If it is running, first check its log and that its UDP ports are open."
+    } else {
+        ""
+    }
+}
+
+/// The ID and the host of the active metaserver.
+#[must_use]
+pub fn active_metaserver_name(overview: &Overview) -> Option<String> {
+    let mut metaservers = super::metaservers(overview).iter();
+    let active = metaservers.find(|it| it.state == MetaserverState::Active)?;
+    Some(metaserver_name(overview, active))
 }
 
 /// The address of `server` in `cluster.toml`.

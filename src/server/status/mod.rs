@@ -5,13 +5,17 @@ mod certificates;
 pub mod hosts;
 pub mod integrity;
 pub mod json;
+mod key_sets;
 pub mod namespaces;
 pub mod obstacles;
 pub mod reachability;
 mod servers;
+pub mod sidecars;
 mod tolerance;
 
-use tandem_protocol::message::{ClusterDetails, MetaserverStatus, Overview};
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_protocol::message::{ClusterDetails, MetaserverStatus, Overview, ShortageAction};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::{DataSize, Resource};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
@@ -20,6 +24,7 @@ use tandem_protocol::view::SetState;
 use time::OffsetDateTime;
 
 pub use self::certificates::{CertificateStatusReport, expiry_warning};
+pub use self::key_sets::KeySetCondition;
 pub use self::servers::{ServerCondition, ServerSummary};
 pub use self::tolerance::{DeploymentRisk, ToleratedFailures};
 
@@ -62,6 +67,30 @@ pub fn unavailable_sets(overview: &Overview) -> impl Iterator<Item = &SetStatus>
     overview.status.sets.iter().filter(|it| !is_available(overview, it))
 }
 
+/// The unavailable key sets that each server could reopen. A server that has left a key set's
+/// configuration is not listed for it, because its replica is stale.
+#[must_use]
+pub fn awaited_servers(overview: &Overview) -> BTreeMap<ServerId, BTreeSet<KeySet>> {
+    let mut awaited: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for shortage in overview.shortages.iter().filter(|it| it.next == ShortageAction::Waited) {
+        for &set in &shortage.sets {
+            let status = overview.status.sets.get(usize::from(set.0));
+            let servers = match status.and_then(|it| it.configuration.as_ref()) {
+                Some(configuration) => configuration.members().map(|it| it.server).collect(),
+                None => vec![shortage.server],
+            };
+            for server in servers {
+                awaited.entry(server).or_default().insert(set);
+            }
+        }
+    }
+    awaited
+}
+
+/// How to tell that a server which seems to be down runs without its data.
+pub const EMPTY_DISK_ADVICE: &str = "A server that logs `registration delayed` is running, but \
+    lacks its data: restore its disk, or see `tandem admin fence` in the runbook.";
+
 /// The entry of `server` in a section that lists servers.
 pub fn of_server<T: Copy>(section: &[(ServerId, T)], server: ServerId) -> Option<T> {
     section.iter().find(|(id, _)| *id == server).map(|(_, it)| *it)
@@ -101,8 +130,10 @@ pub fn is_state_lost(overview: &Overview) -> bool {
 pub const STATE_LOST: &str = "the metaserver's state is empty, but its servers have data";
 
 /// Empty servers must not register first, because they would then belong to a new cluster.
-pub const STATE_LOST_REMEDY: &str = "Stop the metaserver, and start no empty server. Then restore \
-    the state, or delete the empty one and run `tandem --role meta rebuild`.";
+pub const STATE_LOST_REMEDY: &str = "Stop all metaservers, and start no empty server. Then \
+    restore the state, or move the empty one away and run `tandem --role meta rebuild`.";
+
+pub const STATE_LOST_EFFECT: &str = "Running clients continue, but nothing fails over.";
 
 /// How to make the `read_only_sets` writable.
 pub const READ_ONLY_REMEDY: &str = "the missing replicas, or accept writes without them with \

@@ -3,7 +3,23 @@
 use serde_json::{Value, json};
 use tandem_protocol::message::NamespaceStatus;
 
+use super::KeySetCondition;
 use crate::metrics::{MetricsSnapshot, catalog};
+
+/// The worst critical condition of the namespace's key sets, such as "key set lost" or
+/// "22 key sets unavailable". `sets` has the condition of every key set.
+#[must_use]
+pub fn key_set_fault(namespace: &NamespaceStatus, sets: &[KeySetCondition]) -> Option<String> {
+    let own = match namespace.key_set {
+        Some(set) => std::slice::from_ref(sets.get(usize::from(set.0))?),
+        None => sets,
+    };
+    let worst = own.iter().filter(|it| it.is_critical()).min()?;
+    Some(match own.iter().filter(|it| *it == worst).count() {
+        1 => format!("key set {}", worst.name()),
+        count => format!("{count} key sets {}", worst.name()),
+    })
+}
 
 #[must_use]
 pub fn json(namespace: &NamespaceStatus) -> Value {

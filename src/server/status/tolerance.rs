@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::{ChannelMismatch, MetaserverState, Overview, ProcessLocation};
 use tandem_protocol::types::ServerId;
 
-use super::{ServerSummary, last_backup, metaservers};
+use super::{KeySetCondition, ServerSummary, last_backup, metaservers};
 
 /// The number of simultaneous failures that the cluster tolerates now.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -165,9 +165,12 @@ impl ToleratedFailures {
     #[must_use]
     pub fn of(overview: &Overview) -> Option<ToleratedFailures> {
         let groups = ClusterGroups::of(overview)?;
+        // A full key set rejects writes even before a failure.
+        let is_full = KeySetCondition::of_all(overview).contains(&KeySetCondition::Full);
+        let tolerated = |kind| if is_full { 0 } else { groups.tolerated(kind) };
         Some(ToleratedFailures {
-            hosts: groups.tolerated(DomainKind::Host),
-            zones: groups.has_zones().then(|| groups.tolerated(DomainKind::Zone)),
+            hosts: tolerated(DomainKind::Host),
+            zones: groups.has_zones().then(|| tolerated(DomainKind::Zone)),
         })
     }
 }

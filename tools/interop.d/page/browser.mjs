@@ -11,6 +11,7 @@ export const HTML = "<img class=injected src=x onerror=alert(1)>";
 
 export const DESKTOP = { width: 1280, height: 900 };
 export const PHONE = { width: 360, height: 760 };
+const NARROW_PHONE = { ...PHONE, width: 320 };
 
 // No tab on a phone is longer than this, in pixels, except in the large cluster.
 const PHONE_HEIGHT_MAX = 2 * PHONE.height;
@@ -94,6 +95,11 @@ export class ConsoleWindow {
 
   // Checks the current state at desktop and phone width, in light and dark mode.
   async inspect(name, phoneHeightMax = PHONE_HEIGHT_MAX) {
+    await this.resize(NARROW_PHONE, "light");
+    for (const tab of (await this.texts("nav a")).reverse()) {
+      await this.openTab(tab);
+      assert.deepEqual((await this.page.evaluate(measure, ".processes td")).overflowing, [], `${name}: ${tab} overflows at 320 px`);
+    }
     for (const [device, viewport] of Object.entries({ phone: PHONE, desktop: DESKTOP })) {
       for (const scheme of ["dark", "light"]) {
         await this.resize(viewport, scheme);
@@ -143,9 +149,9 @@ export class ConsoleWindow {
   }
 }
 
-// Runs in the page.
-function measure() {
-  const boxes = [...document.querySelectorAll("html, header, nav, .card, .scroll, #health, #sets")];
+// Runs in the page. `others` select further elements that must not overflow.
+function measure(...others) {
+  const boxes = [...document.querySelectorAll(["html, header, nav, .card, .scroll, #health, #sets", ...others].join())];
   return {
     overflowing: boxes.filter((it) => it.scrollWidth > it.clientWidth + 1).map((it) => it.cloneNode().outerHTML),
     height: document.documentElement.scrollHeight,

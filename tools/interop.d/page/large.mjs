@@ -28,6 +28,7 @@ function state(tick) {
   });
   return {
     sidecars: range(200).map(sidecar),
+    namespaces: [{ name: "shop", fault: "key set lost", key_set: 5, bytes: 1e9, bytes_max: null, commands_per_second: 900, errors_per_minute: 29 }],
     name: HTML, cluster: HTML, version: "1", now, health: "warning", headline: `${HTML} ${tick}`, replicas: "all",
     problems: range(30).map((id) => ({ id, severity: "warning", summary: `${HTML} ${tick}`, detail: HTML.repeat(9), remedy: `${HTML} \`${HTML}\``, runbook: HTML })),
     tiles: Object.fromEntries(["servers", "metaservers", "key_sets", "tolerance"].map((name) => [name, { value: "1", note: "1 dead" }])),
@@ -64,6 +65,7 @@ export async function checkLargeCluster(browser, files, screenshots) {
   await window.shows("#requests-chart .u-legend", /Reads ?\d/);
   assert.equal((await window.texts("#sidecars tbody tr")).length, 50, "each host has one row");
   await window.shows("#sidecars tbody tr", /-2 partly silent .* 36,000 /);
+  await window.shows("#namespaces .critical", "key set lost");
   await window.inspect("large", 3 * PHONE.height);
   await tables(window);
   await updates(window, () => tick);

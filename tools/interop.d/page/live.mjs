@@ -124,6 +124,7 @@ async function invalidFile(window, cluster) {
 async function failover(first, second, cluster) {
   await second.shows("#health", STANDBY);
   assert.deepEqual(await second.texts("#summary"), []);
+  assert.deepEqual(await second.texts("nav a"), [], "a standby has no sections");
   await second.inspect("standby");
 
   // A paused metaserver keeps its connections open, as one behind a partition does.

@@ -62,9 +62,11 @@ function consoleOn(host) {
   return h("a", { href: url.href }, host);
 }
 
-function showStandby({ active_host: host }) {
+function showStandby({ active_host: host, knows_active: knowsActive }) {
   setConnection("standby", "neutral", "Standby");
-  showBanner("neutral", "This metaserver is a standby", `The cluster appears here if it takes over.${lastKnown()}`,
+  const sentence = knowsActive ? "The cluster appears here if it takes over."
+    : "It knows of no active metaserver. Unless the cluster uses etcd, none is active, or this host cannot reach it.";
+  showBanner(knowsActive ? "neutral" : "warning", "This metaserver is a standby", sentence + lastKnown(),
     host ? ["The active metaserver is on ", consoleOn(host), "."]
       : withCode("Run `tandem status`. It names the active metaserver, or says why there is none."));
 }

@@ -39,7 +39,7 @@ function recovery(it, isNewest, now) {
 }
 
 export function showRecoveries({ recoveries, now }) {
-  render(byId("recoveries"), orNote(recoveries.map((it, index) => recovery(it, index === 0, now)), "No server has failed."));
+  render(byId("recoveries"), orNote(recoveries.map((it, index) => recovery(it, index === 0, now)), "No recoveries on record."));
 }
 
 function plannedWork(it) {

@@ -15,9 +15,14 @@ const isRunning = (server) => ["up", "leaving"].includes(server.health);
 const replicasOf = (server) => server.primary_of + server.secondary_of + server.learner_of;
 
 function health(server) {
+  if (isRunning(server) && server.remark) return state(server.remark.tone, `${server.health}, ${server.remark.word}`);
+  if (server.has_stale_replicas) return state("warning", `${server.health}, stale replicas`);
   const note = server.spare ? ", spare" : isRunning(server) && replicasOf(server) === 0 ? ", empty" : "";
   return state(SERVER_TONES[server.health] ?? "neutral", server.health + note);
 }
+
+// The size of stale replicas is not reported.
+const size = (field) => (server) => (server.has_stale_replicas ? null : server[field]);
 
 // `value` orders a column. `format` shows a number, and `cell` replaces the value altogether. A phone omits `minor` columns.
 const COLUMNS = [
@@ -30,8 +35,8 @@ const COLUMNS = [
   { title: "Uptime", value: (it) => it.uptime_seconds, format: duration },
   { title: "Primaries", value: (it) => it.primary_of, format: number, minor: true },
   { title: "Replicas", value: replicasOf, format: number },
-  { title: "Keys", value: (it) => it.keys, format: quantity, minor: true },
-  { title: "Data", value: (it) => it.bytes, format: bytes },
+  { title: "Keys", value: size("keys"), format: quantity, minor: true },
+  { title: "Data", value: size("bytes"), format: bytes },
   { title: "Requests/s", value: (it) => it.requests_per_second, format: number },
 ];
 
@@ -106,7 +111,8 @@ export function showStorage(cluster) {
   });
   // The local disk does not limit a metaserver whose state is in etcd.
   if (cluster.metaserver && !cluster.in_etcd) {
-    all.push({ label: "Metaserver", space: cluster.metaserver.space });
+    const active = cluster.metaservers.find((it) => it.state === "active");
+    all.push({ label: `Metaserver ${active?.metaserver ?? ""}`, host: active?.host, space: cluster.metaserver.space });
   }
   // Whole percentages keep the order stable.
   const percent = (it) => Math.floor(share(it.space) * 100);

@@ -28,7 +28,7 @@ const users = ({ reports }) => names(running(reports).filter((it) => it.connecti
 
 function health({ reports }) {
   const up = running(reports).length;
-  return up === reports.length ? state("ok", "up") : state("neutral", up > 0 ? "partly silent" : "silent");
+  return up === reports.length ? state("ok", "up") : state("warning", up > 0 ? "partly silent" : "silent");
 }
 
 // The one that expires first.
@@ -51,8 +51,13 @@ const COLUMNS = [
   { title: "Certificate", cell: certificate, kind: "number" },
 ];
 
+function namespaceHealth({ offline, full, fault }) {
+  const word = fault ?? (offline ? "offline" : full && "full");
+  return word ? state("critical", word) : state("ok", "ok");
+}
+
 const NAMESPACE_COLUMNS = [
-  { title: "State", cell: (it) => (it.offline || it.full ? state("critical", it.offline ? "offline" : "full") : state("ok", "ok")) },
+  { title: "State", cell: namespaceHealth },
   { title: "Key set", cell: (it) => (it.sharded ? "all" : number(it.key_set)), kind: "number minor" },
   { title: "Used", cell: (it) => bytes(it.bytes), kind: "number" },
   { title: "Size", cell: (it) => (it.bytes_max === null ? "no limit" : bytes(it.bytes_max)), kind: "number" },
@@ -74,7 +79,7 @@ function showTable(id, [first, field], columns, items) {
 
 export function showSidecars({ sidecars = [], namespaces = [] }) {
   byId("sidecars-section").hidden = byId("sidecars-link").hidden = sidecars.length === 0;
-  byId("namespaces-section").hidden = namespaces.length === 0;
+  byId("namespaces-section").hidden = byId("namespace-traffic").hidden = namespaces.length === 0;
   showTable("sidecars", ["Host", "host"], COLUMNS, byHost(sidecars));
   showTable("namespaces", ["Name", "name"], NAMESPACE_COLUMNS, namespaces);
 }
@@ -99,6 +104,7 @@ export function showProfile(profile, hasToken) {
   byId("profile").hidden = !profile;
   byId("profile-note").hidden = Boolean(profile);
   byId("token-expired").hidden = !hasToken;
+  byId("client-note").hidden = !profile?.viewer.startsWith("client/") || byId("namespaces-section").hidden;
   if (!profile) return;
   render(byId("viewer"), `as ${profile.viewer}`);
   render(byId("slow-commands"), orNote(profile.slow_commands.map(slowCommand), "No slow commands."));

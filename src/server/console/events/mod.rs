@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tandem_metaserver::effect::MetaEvent;
 use tandem_protocol::records::{MetaRecord, PlannedCause, RecoveryStep};
 use tandem_protocol::types::{RecoveryId, ServerId};
+use tandem_protocol::view::SetState;
 
 use self::wording::{EventCategory, EventMessage, EventSubject};
 use super::counted;
@@ -77,6 +78,13 @@ impl EventLog {
             }
         }
         state.add(wording::activated(!records.is_empty()), EventSubject::Cluster, now);
+        for record in records {
+            if let MetaRecord::Set(row) = record
+                && row.state == SetState::Lost
+            {
+                state.add(wording::found_lost(), EventSubject::Set(row.set), now);
+            }
+        }
         EventLog(Arc::new(Mutex::new(state)))
     }
 

@@ -94,3 +94,17 @@ fn a_new_metaserver_completes_an_inherited_recovery() {
     assert_eq!(texts(&log, "failure"), ["Recovery from the failure of server 1 completed"]);
     assert_eq!(log.failure_time(RecoveryId(7)), None);
 }
+
+#[test]
+fn a_loss_from_before_the_activation_is_listed() {
+    let row = tandem_protocol::records::SetRow {
+        set: KeySet(4),
+        configuration: None,
+        state: SetState::Lost,
+        target: Vec::new(),
+        refused: Vec::new(),
+        ex_member: None,
+    };
+    let expected = "Key set 4 had no current replica when this metaserver became active";
+    assert_eq!(texts(&EventLog::new(&[MetaRecord::Set(row)], 100), "failure"), [expected]);
+}

@@ -1,8 +1,7 @@
 //! The category and the sentence for each event of the metaserver.
 
 use tandem_metaserver::effect::{MetaEvent, SettingsChangeSource};
-use tandem_protocol::message::RegistrationRefusal;
-use tandem_protocol::message::StopPhase;
+use tandem_protocol::message::{RegistrationDelayReason, RegistrationRefusal, StopPhase};
 use tandem_protocol::records::PlannedCause;
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -71,6 +70,10 @@ pub fn activated(has_state: bool) -> EventMessage {
     }
 }
 
+pub fn found_lost() -> EventMessage {
+    message(Failure, "{} had no current replica when this metaserver became active")
+}
+
 /// The end of a recovery or, if it has a `cause`, of planned work.
 pub fn completed(cause: Option<PlannedCause>) -> EventMessage {
     match cause {
@@ -119,6 +122,9 @@ pub fn describe(event: &MetaEvent) -> Option<(EventMessage, EventSubject)> {
         }
         E::Unfit { server, .. } => {
             (Failure, "Refused {}: this metaserver's state is empty or stale", Server(server))
+        }
+        E::Delayed { server, delay: RegistrationDelayReason::Needed { .. } } => {
+            (Failure, "{} started without its data, and cannot register yet", Server(server))
         }
         E::Delayed { server, .. } => {
             (Failure, "Delayed the registration of {}; see the metaserver's log", Server(server))

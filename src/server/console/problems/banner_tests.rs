@@ -4,8 +4,8 @@
 
 use tandem_protocol::message::{
     BlockedKeySets, ChannelMismatch, ClusterDetails, Installation, MajorityStatus, MetaserverSpace,
-    MetaserverStatus, NamespaceStatus, Obstacle, ProcessLocation, SettingsStatus,
-    TransactionReport, UnreachableServer, WorkerAddress,
+    MetaserverStatus, NamespaceStatus, Obstacle, ProcessLocation, SettingsStatus, ShortageAction,
+    SidecarReport, SidecarStatus, TransactionReport, UnreachableServer, WorkerAddress,
 };
 use tandem_protocol::records::LostOps;
 use tandem_protocol::settings::NamespaceOptions;
@@ -17,10 +17,10 @@ use super::ProblemSeverity::{Critical, Risk, Warning};
 use super::tests::{NOW, backup, certificate, damage, healthy, kill, lack, loss, scrubbed, usage};
 use super::*;
 use crate::console::banner::{Banner, Tile};
-use crate::console::key_sets::KeySetCondition;
+use crate::console::events::EventLog;
 
 /// Server 2 is listed first, because the shared faults change the first server.
-fn three_hosts() -> Overview {
+pub(super) fn three_hosts() -> Overview {
     let mut overview = healthy();
     let server = |id| {
         let (template, incarnation) = (overview.status.servers[0].clone(), member(id).incarnation);
@@ -58,8 +58,13 @@ fn add_namespace(overview: &mut Overview, options: NamespaceOptions) {
     overview.namespaces.push(NamespaceStatus { name, key_set, options, size, activity });
 }
 
+fn sidecar(host: &str, is_silent: bool) -> SidecarStatus {
+    let report = SidecarReport { host: host.to_owned(), ..SidecarReport::default() };
+    SidecarStatus { identity: "client/app".to_owned(), report, is_silent }
+}
+
 /// Causes a problem of this kind. `is_severe` selects the worse form, if there are two.
-fn cause(overview: &mut Overview, kind: ProblemKind, is_severe: bool) {
+pub(super) fn cause(overview: &mut Overview, kind: ProblemKind, is_severe: bool) {
     let level = if is_severe { SpaceLevel::Hard } else { SpaceLevel::Soft };
     match kind {
         ProblemKind::StateLost => details(overview).is_state_lost = true,
@@ -98,6 +103,9 @@ fn cause(overview: &mut Overview, kind: ProblemKind, is_severe: bool) {
                 sidecars_total: 3,
                 hosts: vec!["web-1".to_owned()],
             }];
+        }
+        ProblemKind::SidecarsSilent => {
+            overview.sidecars = vec![sidecar("node-2", true), sidecar("web-1", is_severe)];
         }
         ProblemKind::NamespaceFull => {
             add_namespace(overview, NamespaceOptions { bytes_max: Some(0), ..Default::default() });
@@ -223,7 +231,8 @@ fn each_kind_of_problem_is_the_headline_and_marks_its_tile() {
         }
         let is_served = matches!(banner.health, Some(Risk | Warning));
         let is_served = is_served && kind != ProblemKind::NotInitialized;
-        assert_eq!(banner.reassurance.is_some(), is_served, "{kind:?}: {banner:#?}");
+        let is_reassured = banner.reassurance.as_ref().is_some_and(|it| it.contains(" available"));
+        assert_eq!(is_reassured, is_served, "{kind:?}: {banner:#?}");
     }
 }
 
@@ -242,8 +251,59 @@ fn key_sets_on_a_full_server_are_not_healthy() {
     let mut overview = three_hosts();
     cause(&mut overview, ProblemKind::ServerSpace, true);
     let (banner, _) = examine(&overview);
-    let headline = "Server 3 on node-3 has used 96% of its disk, and rejects writes that add data.";
+    let headline = "Server 3 on node-3 is full, and rejects writes that add data.";
     assert_eq!((banner.headline.as_str(), banner.key_sets.note.as_str()), (headline, "1 full"));
+    assert_eq!(banner.tolerance.value, "0 hosts");
+}
+
+#[test]
+fn the_rows_show_the_faults_of_their_key_sets() {
+    for (kind, fault) in [
+        (ProblemKind::KeySetsLost, Some("key set lost")),
+        (ProblemKind::KeySetsUnavailable, Some("key set unavailable")),
+        (ProblemKind::ServerSpace, Some("key set full")),
+        (ProblemKind::UnderReplicated, None),
+    ] {
+        let mut overview = three_hosts();
+        add_namespace(&mut overview, NamespaceOptions::default());
+        cause(&mut overview, kind, true);
+        let shown = crate::console::json::active("shop", &overview, &EventLog::default(), NOW);
+        assert_eq!(shown["namespaces"][0]["fault"].as_str(), fault);
+        let is_full = shown["servers"][2]["remark"]["word"] == "full";
+        assert_eq!(is_full, kind == ProblemKind::ServerSpace);
+    }
+}
+
+#[test]
+fn a_sidecar_whose_commands_fail_is_critical() {
+    let mut overview = three_hosts();
+    cause(&mut overview, ProblemKind::ServerUnreachable, false);
+    let (banner, _) = examine(&overview);
+    assert_eq!(banner.health, Some(Critical));
+    assert!(banner.headline.contains("server 2 on node-2 at 10.0.0.2:4702"), "{banner:?}");
+}
+
+#[test]
+fn missing_sidecars_are_reported() {
+    let mut overview = three_hosts();
+    add_namespace(&mut overview, NamespaceOptions::default());
+    assert_eq!(examine(&overview).0.reassurance.as_deref(), Some("No Redis sidecar is running."));
+    cause(&mut overview, ProblemKind::SidecarsSilent, true);
+    assert_eq!(examine(&overview).0.health, Some(Critical));
+    cause(&mut overview, ProblemKind::SidecarsSilent, false);
+    cause(&mut overview, ProblemKind::HostDown, false);
+    assert_eq!(examine(&overview).1.len(), 1, "a host that is down is one problem");
+}
+
+#[test]
+fn the_headline_counts_only_missing_replicas_and_prefers_a_server_that_has_some() {
+    let mut overview = three_hosts();
+    cause(&mut overview, ProblemKind::ServerDown, false);
+    overview.status.servers[1].state = ServerState::Dead;
+    overview.status.servers.swap(0, 1);
+    assert_eq!(examine(&overview).0.headline, "Server 2 on node-2 is dead: 1 replica missing.");
+    overview.status.sets[0].redundant = true;
+    assert_eq!(examine(&overview).0.headline, "Server 2 on node-2 is dead.");
 }
 
 #[test]

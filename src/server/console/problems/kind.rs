@@ -35,6 +35,7 @@ problem_kinds! {
     MetaserverSpace => "a-disk-is-full",
     ServerSpace => "a-disk-is-full",
     ServerUnreachable => "a-server-is-unreachable",
+    SidecarsSilent => "start-here",
     NamespaceFull => "a-namespace-is-full",
     NamespaceOffline => "a-namespace-is-offline",
     RepairBlocked => "a-repair-is-blocked",

@@ -10,7 +10,10 @@ mod integrity;
 mod kind;
 mod namespaces;
 mod reachability;
+#[cfg(test)]
+mod remedy_tests;
 mod servers;
+mod sidecars;
 #[cfg(test)]
 mod tests;
 
@@ -19,21 +22,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_protocol::message::{
-    ClockOwner, ClockSkew, Installation, MetaserverState, Overview, SetLoss, ShortageAction,
+    ClockOwner, ClockSkew, Installation, MetaserverState, Overview, SetLoss,
 };
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::status::ServerState;
-use tandem_protocol::types::KeySet;
+use tandem_protocol::types::{KeySet, ServerId};
 use tandem_protocol::view::SetState;
 
 pub use self::kind::ProblemKind;
 use super::counted;
 use crate::safety::ETCD_REMEDY;
-use crate::status::hosts::{DownHost, metaserver_name, remote_host, server_name, start_metaserver};
+use crate::status::hosts::{
+    DownHost, active_metaserver_name, metaserver_name, remote_host, server_name, start_metaserver,
+};
 use crate::status::{
-    CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST,
-    STATE_LOST_REMEDY, ToleratedFailures, expiry_warning, is_in_etcd, is_state_lost,
-    is_under_replicated, last_backup, obstacles, read_only_sets, unavailable_sets,
+    CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, EMPTY_DISK_ADVICE, KeySetCondition,
+    READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, ToleratedFailures, awaited_servers,
+    expiry_warning, is_in_etcd, is_state_lost, is_under_replicated, last_backup, obstacles,
+    read_only_sets, unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -73,6 +79,8 @@ pub struct Problem {
     /// Text from outside the console, such as an error message.
     pub detail: Option<String>,
     pub remedy: String,
+    /// A process is down that nothing depends on. Other problems of its severity come first.
+    is_minor: bool,
 }
 
 impl Problem {
@@ -83,7 +91,7 @@ impl Problem {
         remedy: impl Into<String>,
     ) -> Problem {
         let (id, severity, remedy) = (id.into(), ProblemSeverity::Warning, remedy.into());
-        Problem { kind, id, severity, summary, detail: None, remedy }
+        Problem { kind, id, severity, summary, detail: None, remedy, is_minor: false }
     }
 
     fn critical(
@@ -112,7 +120,7 @@ impl Problem {
 pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     if is_state_lost(overview) {
         // Every other problem would be derived from the empty state.
-        let summary = format!("The cluster has no metaserver: {STATE_LOST}.");
+        let summary = format!("The cluster's state is lost: {STATE_LOST}.");
         return vec![Problem::critical(
             ProblemKind::StateLost,
             "state-lost",
@@ -131,6 +139,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(namespaces::find(overview));
     found.extend(servers::find(overview, &hosts));
     found.extend(reachability::find(overview));
+    found.extend(sidecars::find(overview, &hosts));
     found.extend(blocked_transactions(overview));
     found.extend(standbys(overview, &hosts));
     found.extend(certificates(overview, now));
@@ -142,10 +151,11 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     if !found.iter().any(|it| explains_missing_replicas(it.kind)) {
         found.extend(under_replicated(overview));
     }
-    if !found.iter().any(|it| explains_no_tolerance(it.kind)) {
+    let is_full = KeySetCondition::of_all(overview).contains(&KeySetCondition::Full);
+    if !is_full && !found.iter().any(|it| explains_no_tolerance(it.kind)) {
         found.extend(no_failure_tolerated(overview));
     }
-    found.sort_by_key(|it| (Reverse(it.severity), it.kind));
+    found.sort_by_key(|it| (Reverse(it.severity), it.is_minor, it.kind));
     found
 }
 
@@ -218,18 +228,20 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
     }
     let closed = unavailable_sets(overview).filter(|it| it.state != SetState::Lost);
     let closed: Vec<KeySet> = closed.map(|it| it.set).collect();
-    let awaited = overview.shortages.iter().filter(|it| it.next == ShortageAction::Waited);
     // A server that is running can still be awaited, if its disk has lost writes.
     let is_up =
         |id| overview.status.servers.iter().any(|it| it.id == id && it.state == ServerState::Up);
-    let awaited = awaited.filter(|it| !is_up(it.server));
-    let awaited: Vec<String> = awaited.map(|it| server_name(overview, it.server)).collect();
+    let mut awaited = awaited_servers(overview);
+    awaited.retain(|&server, _| !is_up(server));
     let remedy = if awaited.is_empty() {
         "Wait for the failover. If it does not complete, check that the servers can reach each \
          other and the metaserver."
             .to_owned()
     } else {
-        format!("Start server {} with its state directory intact.", awaited.join(" or "))
+        let is_any_enough = BTreeSet::from_iter(awaited.values()).len() == 1;
+        let names = Vec::from_iter(awaited.keys().map(|&server| server_name(overview, server)));
+        let names = names.join(if is_any_enough { " or " } else { " and server " });
+        format!("Start server {names} with its state directory intact. {EMPTY_DISK_ADVICE}")
     };
     let summary = format!("No primary serves {}.", listed(&closed));
     (!closed.is_empty())
@@ -249,11 +261,12 @@ fn lost_key_sets(overview: &Overview) -> Option<Problem> {
     let marked = overview.status.sets.iter().filter(|it| it.state == SetState::Lost);
     let sets = BTreeSet::from_iter(lost().map(|it| it.set).chain(marked.map(|it| it.set)));
     let sets = Vec::from_iter(sets);
-    let holders: BTreeSet<u16> = lost().flat_map(|it| &it.copies).map(|it| it.0.0).collect();
-    let remedy = match holders.first() {
-        Some(server) => format!(
-            "Server {server} has a stale replica. To see its age, run `tandem admin recover --all \
-             --from {server}`. `tandem status` lists all stale replicas."
+    let remedy = match most_recent_replicas(&Vec::from_iter(lost())) {
+        Some((server, selection)) => format!(
+            "Server {} has the most recent stale replica. To see its age, run `tandem admin \
+             recover {selection} --from {}`. `tandem status` lists all stale replicas.",
+            server_name(overview, server),
+            server.0
         ),
         None if !obstacles::restoring(overview).is_empty() => {
             "Wait until a stale replica has been restored.".to_owned()
@@ -264,6 +277,29 @@ fn lost_key_sets(overview: &Overview) -> Option<Problem> {
     };
     let summary = format!("No current replica of {} is left.", listed(&sets));
     (!sets.is_empty()).then(|| Problem::critical(ProblemKind::KeySetsLost, "lost", summary, remedy))
+}
+
+/// A server, and the argument of `admin recover` that selects only key sets of which no other
+/// server has a more recent replica.
+fn most_recent_replicas(lost: &[&SetLoss]) -> Option<(ServerId, String)> {
+    let mut most_recent: BTreeMap<ServerId, Vec<KeySet>> = BTreeMap::new();
+    let mut outdated = BTreeSet::new();
+    for loss in lost {
+        let latest = loss.copies.iter().map(|(_, it)| (it.end.epoch, it.end.op)).max();
+        for (server, replica) in &loss.copies {
+            if Some((replica.end.epoch, replica.end.op)) == latest {
+                most_recent.entry(*server).or_default().push(loss.set);
+            } else {
+                outdated.insert(*server);
+            }
+        }
+    }
+    let (server, sets) = most_recent
+        .into_iter()
+        .min_by_key(|(server, sets)| (outdated.contains(server), Reverse(sets.len())))?;
+    let selection =
+        if outdated.contains(&server) { sets.first()?.0.to_string() } else { "--all".to_owned() };
+    Some((server, selection))
 }
 
 fn lost_writes(losses: &[SetLoss]) -> Option<Problem> {
@@ -278,6 +314,9 @@ fn lost_writes(losses: &[SetLoss]) -> Option<Problem> {
 fn metaserver_space(overview: &Overview) -> Option<Problem> {
     let own = overview.metaserver_space.as_ref()?;
     let (id, directory) = ("metaserver-space", &own.directory);
+    let name = active_metaserver_name(overview);
+    let name = name.map_or("the metaserver".to_owned(), |name| format!("metaserver {name}"));
+    let remedy = format!("Free space on the file system of {directory}, outside that directory.");
     match (own.waits, is_in_etcd(overview)) {
         (true, true) => Some(Problem::critical(
             ProblemKind::MetaserverSpace,
@@ -288,14 +327,14 @@ fn metaserver_space(overview: &Overview) -> Option<Problem> {
         (true, false) => Some(Problem::critical(
             ProblemKind::MetaserverSpace,
             id,
-            "The metaserver's disk is full, so no key set can fail over.".to_owned(),
-            format!("Do not stop any server. Free space in {directory}."),
+            format!("The disk of {name} is full, so no key set can fail over."),
+            format!("Do not stop any server. {remedy}"),
         )),
         (false, false) if own.space.level != SpaceLevel::Ok => Some(Problem::warning(
             ProblemKind::MetaserverSpace,
             id,
-            format!("The metaserver's disk is {}% full.", own.space.per_mille() / 10),
-            format!("Free space in {directory}."),
+            format!("The disk of {name} is {}% full.", own.space.per_mille() / 10),
+            remedy,
         )),
         (false, _) => None,
     }

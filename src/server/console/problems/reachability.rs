@@ -3,25 +3,26 @@
 use tandem_protocol::message::{Overview, UnreachableServer};
 
 use super::{Problem, ProblemKind};
-use crate::status::reachability::{UNREACHABLE_REMEDY, affects_most_sidecars, describe};
+use crate::status::reachability::{UNREACHABLE_REMEDY, describe, is_critical};
 
 pub fn find(overview: &Overview) -> impl Iterator<Item = Problem> {
-    overview.unreachable_servers.iter().map(problem)
+    overview.unreachable_servers.iter().map(|server| problem(overview, server))
 }
 
-fn problem(server: &UnreachableServer) -> Problem {
+fn problem(overview: &Overview, server: &UnreachableServer) -> Problem {
     let id = format!("unreachable-{}", server.worker.server.0);
-    if affects_most_sidecars(server) {
-        Problem::critical(ProblemKind::ServerUnreachable, id, describe(server), UNREACHABLE_REMEDY)
+    let summary = describe(overview, server);
+    if is_critical(overview, server) {
+        Problem::critical(ProblemKind::ServerUnreachable, id, summary, UNREACHABLE_REMEDY)
     } else {
-        Problem::warning(ProblemKind::ServerUnreachable, id, describe(server), UNREACHABLE_REMEDY)
+        Problem::warning(ProblemKind::ServerUnreachable, id, summary, UNREACHABLE_REMEDY)
     }
 }
 
 #[cfg(test)]
 mod tests {
     //! Goal: an unreachable server is a problem, which is critical if it affects most sidecars.
-    //! Method: an overview with such a server.
+    //! Method: an overview with such a server, which is no primary.
 
     use tandem_protocol::message::WorkerAddress;
     use tandem_protocol::types::ServerId;

@@ -7,8 +7,12 @@ use tandem_protocol::types::{KeySet, ServerId};
 
 use super::{Problem, ProblemKind};
 use crate::console::counted;
-use crate::status::hosts::{DownHost, server_host_name, server_name, start_server};
-use crate::status::{ServerCondition, ServerSummary, is_under_replicated, obstacles, resource};
+use crate::status::hosts::{
+    DownHost, partition_advice, server_host_name, server_name, start_server,
+};
+use crate::status::{
+    ServerCondition, ServerSummary, is_available, is_under_replicated, obstacles, resource,
+};
 
 /// The servers of `hosts` have no problem of their own.
 pub fn find(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
@@ -26,7 +30,10 @@ pub fn find(overview: &Overview, hosts: &[DownHost]) -> Vec<Problem> {
 
 /// The replicas that some servers should have, but do not.
 struct MissingReplicas {
+    /// Without those that still serve, although the metaserver does not hear from their server.
     count: usize,
+    /// Whether any key set is assigned to the servers.
+    is_needed: bool,
     /// The seconds until other servers take over.
     replaced_within: Option<u64>,
     has_no_room: bool,
@@ -35,8 +42,13 @@ struct MissingReplicas {
 impl MissingReplicas {
     fn of(overview: &Overview, servers: &[ServerId]) -> MissingReplicas {
         let shortages = || overview.shortages.iter().filter(|it| servers.contains(&it.server));
+        let is_short = |set: &&KeySet| {
+            let status = overview.status.sets.get(usize::from(set.0));
+            status.is_none_or(|it| is_under_replicated(overview, it) || !is_available(overview, it))
+        };
         MissingReplicas {
-            count: shortages().map(|it| it.sets.len()).sum(),
+            count: shortages().flat_map(|it| &it.sets).filter(is_short).count(),
+            is_needed: shortages().next().is_some(),
             replaced_within: shortages().find_map(|it| match it.next {
                 ShortageAction::Replaced { within } => Some(within.as_millis().div_ceil(1_000)),
                 _ => None,
@@ -68,11 +80,13 @@ fn down_host(overview: &Overview, host: &DownHost) -> Problem {
     let other_name = names.find(|&name| name != host.name);
     let name = other_name.map_or(host.name.to_owned(), |name| format!("{name} at {}", host.name));
     let failure = DownHost { name: &name, ..host.clone() }.summary();
-    let summary = MissingReplicas::of(overview, &host.servers).summary(&failure);
+    let missing = MissingReplicas::of(overview, &host.servers);
+    let summary = missing.summary(&failure);
     let detail = host.servers.iter().find_map(|&server| last_exit(overview, server));
     let id = format!("host-{}", host.name);
     Problem {
         detail,
+        is_minor: !missing.is_needed && host.metaservers.is_empty(),
         ..Problem::warning(ProblemKind::HostDown, id, summary, host.remedy(overview))
     }
 }
@@ -93,15 +107,17 @@ fn down(overview: &Overview, server: &ServerStatus) -> Option<Problem> {
         format!("{start}. If it is permanently lost, run `tandem admin replace {id}`.")
     } else if missing.has_no_room {
         format!("{start}, add a server, undrain one, or free space.")
-    } else if missing.count > 0 {
+    } else if missing.is_needed {
         format!("{start} with its state directory intact.")
     } else {
         format!("{start}. To decommission it, run `tandem admin remove {id}`.")
     };
+    let remedy = format!("{remedy}{}", partition_advice(overview, server));
     let summary = missing.summary(&format!("Server {} {state}", server_name(overview, server.id)));
     let detail = last_exit(overview, server.id);
     Some(Problem {
         detail,
+        is_minor: !missing.is_needed,
         ..Problem::warning(ProblemKind::ServerDown, format!("server-{id}"), summary, remedy)
     })
 }
@@ -156,11 +172,16 @@ fn space(overview: &Overview, server: ServerId, usage: &SpaceUsage) -> Option<Pr
             format!("{used}, and accepts no new replicas."),
             remedy,
         )),
-        SpaceLevel::Hard => Some(Problem::critical(
-            ProblemKind::ServerSpace,
-            id,
-            format!("{used}, and rejects writes that add data."),
-            remedy,
-        )),
+        SpaceLevel::Hard => {
+            let pending = match usage.of {
+                Resource::Disk => ", and its next checkpoint also counts towards the limit",
+                Resource::Memory => "",
+            };
+            let summary = format!(
+                "Server {server} is full, and rejects writes that add data. It has used \
+                 {percent}% of its {of}{pending}."
+            );
+            Some(Problem::critical(ProblemKind::ServerSpace, id, summary, remedy))
+        }
     }
 }

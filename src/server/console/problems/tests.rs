@@ -4,7 +4,7 @@
 use tandem_protocol::message::{
     BlockedKeySets, CertificateValidity, ClusterDetails, CredentialsReport, DamagedReplica,
     Deployment, Installation, IntegrityReport, MetaserverSpace, MetaserverStatus, Obstacle,
-    ReplicaShortage, SettingsStatus, TransactionReport,
+    ReplicaShortage, SettingsStatus, ShortageAction, TransactionReport,
 };
 use tandem_protocol::records::LostOps;
 use tandem_protocol::space::{Resource, SpaceUsage};
@@ -143,7 +143,7 @@ fn each_fault_has_its_remedy() {
                 it.metaserver_space = Some(MetaserverSpace { space, directory, waits: true });
             },
             Critical,
-            "Free space in /meta",
+            "on the file system of /meta",
         ),
         (
             |it| {
@@ -255,7 +255,7 @@ fn a_dead_host_is_one_problem_with_the_remedy_of_its_installation() {
         (Installation::Setup, "`tandem setup --replace node-2=NEW_HOST`"),
         (Installation::Systemd, "`systemctl status"),
         (Installation::Kubernetes, "`kubectl get pods"),
-        (Installation::Manual, "`tandem admin replace 2`"),
+        (Installation::Manual, "add a server in place of server 2, and move metaserver 2"),
     ] {
         let server_addresses = vec![(ServerId(2), "node-2:4710".to_owned())];
         overview.deployment = Deployment { installation, server_addresses };

@@ -1,4 +1,4 @@
-//! The condition of each key set, for the map and the summary.
+//! The condition of each key set, for the console and for the namespaces in `status`.
 
 use tandem_protocol::message::Overview;
 use tandem_protocol::space::SpaceLevel;
@@ -6,12 +6,11 @@ use tandem_protocol::status::SetStatus;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 
-use super::problems::ProblemSeverity;
-use crate::status::reachability::affects_most_sidecars;
+use super::reachability::affects_most_sidecars;
 use crate::status::{self, of_server};
 
-/// The worst thing that is true of a key set.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// The worst thing that is true of a key set. An earlier variant is worse.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum KeySetCondition {
     /// No key set has been created yet.
     Uninitialized,
@@ -31,6 +30,7 @@ pub enum KeySetCondition {
 
 impl KeySetCondition {
     /// In the order of the key sets.
+    #[must_use]
     pub fn of_all(overview: &Overview) -> Vec<KeySetCondition> {
         let sets = &overview.status.sets;
         let is_uninitialized = sets.iter().all(|it| it.state == SetState::Unborn);
@@ -70,6 +70,7 @@ impl KeySetCondition {
     }
 
     /// The word on the page, which is also a CSS class.
+    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             KeySetCondition::Uninitialized => "uninitialized",
@@ -85,19 +86,14 @@ impl KeySetCondition {
         }
     }
 
-    pub fn severity(self) -> Option<ProblemSeverity> {
-        match self {
-            KeySetCondition::Healthy => None,
-            KeySetCondition::Uninitialized | KeySetCondition::UnderReplicated => {
-                Some(ProblemSeverity::Warning)
-            }
-            KeySetCondition::Lost
-            | KeySetCondition::Unavailable
-            | KeySetCondition::Damaged
-            | KeySetCondition::WritesLost
-            | KeySetCondition::Unreachable
-            | KeySetCondition::ReadOnly
-            | KeySetCondition::Full => Some(ProblemSeverity::Critical),
-        }
+    /// Whether requests fail, or data was lost.
+    #[must_use]
+    pub fn is_critical(self) -> bool {
+        !matches!(
+            self,
+            KeySetCondition::Uninitialized
+                | KeySetCondition::UnderReplicated
+                | KeySetCondition::Healthy
+        )
     }
 }
