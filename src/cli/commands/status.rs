@@ -94,6 +94,10 @@ impl ClientTask for Args {
             Err(failure) => {
                 // A closed pipe must not replace the exit code of the outage.
                 let _ = failure.print_outage(context.format);
+                if failure.has_standby() {
+                    // The runner would add the standby's refusal, which the report has explained.
+                    return Ok(failure.error.report());
+                }
                 return Err(failure.error);
             }
         };
@@ -113,6 +117,10 @@ struct StatusFailure {
 }
 
 impl StatusFailure {
+    fn has_standby(&self) -> bool {
+        self.outage.as_deref().is_some_and(Outage::has_standby)
+    }
+
     /// The outage has a field of its own, so that no script takes its lists for those of a status.
     fn json(&self) -> Value {
         let outage = self.outage.as_deref().map(Outage::json);
@@ -134,9 +142,12 @@ async fn fetch(context: &CommandContext, timeout: Duration) -> Result<Overview, 
         Ok(overview) => return Ok(overview),
         Err(error) => error,
     };
-    let is_outage = error.exit == Exit::Unavailable && context.client.revocation().is_none();
-    let outage = if is_outage { outage::investigate(context).await } else { None };
-    Err(StatusFailure { error, outage: outage.map(Box::new) })
+    let outage = outage::investigate(context, &error).await.map(Box::new);
+    let mut failure = StatusFailure { error, outage };
+    if failure.has_standby() {
+        "no active metaserver answers this host".clone_into(&mut failure.error.message);
+    }
+    Err(failure)
 }
 
 /// The display of `--watch`.

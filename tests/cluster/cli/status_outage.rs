@@ -1,9 +1,9 @@
 //! `status` without an active metaserver.
 //!
 //! Goal: it names the processes that answer and the hosts on which to start the others, says
-//! correctly which key sets are still served, and exits with 3 soon after its timeout.
+//! correctly which key sets still answer, and exits with 3 soon after its timeout.
 //! Method: three named hosts, each with a metaserver and a server, lose more and more processes.
-//! Then the remedy is applied.
+//! Then the remedy is applied. Other tests cut the links between hosts.
 
 use std::process::Command;
 use std::time::Duration;
@@ -21,6 +21,7 @@ use crate::cluster::harness::{
 const HOSTS: [u16; 3] = [1, 2, 3];
 const WORKSTATION: Node = 4;
 const KEY_SETS: u16 = 6;
+const SILENT: &str = "no-answer";
 
 /// The timeout of 1 s, the probes' 1.5 s, and time to start a process on a busy machine.
 const DURATION_MAX: Duration = Duration::from_secs(5);
@@ -106,7 +107,11 @@ impl NamedHosts {
             }
             let stderr = status.assert_code(3).stderr;
             let error = json["error"].as_str().expect("a message");
-            assert!(error.starts_with("the metaserver does not answer: "), "{error}");
+            if metaservers.contains(&"standby") {
+                assert_eq!(stderr, "tandem: no active metaserver answers this host\n");
+            } else {
+                assert!(error.starts_with("the metaserver does not answer: "), "{error}");
+            }
             assert!(stderr.starts_with(&format!("tandem: {error}\n")), "{stderr}");
             assert_eq!(json["ready"], false);
             Ok(json["outage"].clone())
@@ -117,14 +122,25 @@ impl NamedHosts {
         self.cluster.client(ADMIN)
     }
 
-    /// Waits until writes succeed on exactly `count` key sets.
-    fn until_writable(&self, count: &Value) {
-        wait::until("the writable key sets", RECOVERY_TIMEOUT, || {
-            let keys = (0..KEY_SETS).map(|set| key_in(KeySet(set), KEY_SETS, "key"));
-            let put = |key: &String| self.run(&["put", key, "1", "--timeout", "1s"]).is_success();
-            let writable = keys.filter(put).count();
-            if *count == writable { Ok(()) } else { Err(format!("{writable}, not {count}")) }
-        });
+    /// Waits until the outage has these states and `is_expected` accepts its readable key sets.
+    fn until_readable(
+        &self,
+        metaservers: &[&str],
+        servers: &[&str],
+        is_expected: impl Fn(u64) -> bool,
+    ) -> Value {
+        wait::until("the readable key sets", RECOVERY_TIMEOUT, || {
+            let outage = self.until_outage(self.admin(), metaservers, servers);
+            let readable = outage["key_sets"]["readable"].as_u64();
+            if readable.is_some_and(&is_expected) { Ok(outage) } else { Err(outage.to_string()) }
+        })
+    }
+
+    /// The number of key sets on which a write succeeds.
+    fn writable(&self) -> u64 {
+        let keys = (0..KEY_SETS).map(|set| key_in(KeySet(set), KEY_SETS, "key"));
+        let put = |key: &String| self.run(&["put", key, "1", "--timeout", "1s"]).is_success();
+        keys.filter(put).count() as u64
     }
 }
 
@@ -134,7 +150,6 @@ fn remedy(outage: &Value) -> String {
 
 #[test]
 fn the_status_explains_each_stage_of_an_outage() {
-    const SILENT: &str = "no-answer";
     isolated(|| {
         let mut hosts = NamedHosts::start();
 
@@ -142,23 +157,30 @@ fn the_status_explains_each_stage_of_an_outage() {
         hosts.kill(meta_role(2));
         hosts.kill(meta_role(3));
         let metaservers = ["standby", SILENT, SILENT];
-        let outage = hosts.until_outage(hosts.admin(), &metaservers, &["up"; 3]);
+        let outage = hosts.until_readable(&metaservers, &["up"; 3], |it| it == u64::from(KEY_SETS));
         assert_eq!(outage["cause"], "metaservers-down");
         assert_eq!(outage["metaservers"][1]["host"], "node-2");
-        assert_eq!(outage["key_sets"], json!({ "total": KEY_SETS, "served": KEY_SETS }));
-        hosts.until_writable(&outage["key_sets"]["served"]);
+        assert_eq!(outage["key_sets"], json!({ "total": KEY_SETS, "readable": KEY_SETS }));
+        hosts.until_readable(&metaservers, &["up"; 3], |it| it == hosts.writable());
         let text = hosts.run(&["status", "--exit-code"]).assert_code(3).stdout;
         for line in [
-            "No metaserver is active, as far as this host can tell: ",
-            ": 1 of 3 answers, and 2 must run.\n",
-            "1. Do not stop or restart a running server.\n",
+            "No active metaserver answers this host: 1 of 3 metaservers answers, and 2 must run.\n",
+            "1. Do not stop or restart a running server until a metaserver is active.\n",
             "2. Start metaserver 2: run `systemctl start tandem-meta` on node-2.\n",
             "3. Start metaserver 3: run `systemctl start tandem-meta` on node-3.\n",
             "runbook.md#no-metaserver-is-active\n",
         ] {
             assert!(text.contains(line), "{line}{text}");
         }
-        hosts.until_outage(hosts.as_node(), &metaservers, &["up"; 3]);
+        let outage = hosts.until_outage(hosts.as_node(), &metaservers, &["up"; 3]);
+        assert!(outage["key_sets"].is_null(), "{outage}");
+
+        let bundle = hosts.cluster.directory().join("bundle");
+        let path = bundle.to_str().expect("valid UTF-8");
+        hosts.run(&["admin", "debug-bundle", path, "--timeout", "1s"]).assert_code(0);
+        let read = |name: &str| std::fs::read_to_string(bundle.join(name)).expect(name);
+        assert!(read("outage.txt").contains("Start metaserver 2"), "{}", read("outage.txt"));
+        assert!(read("outage.json").contains("\"cause\""), "{}", read("outage.json"));
 
         // The standby names the other hosts, and is listed once although it has two addresses.
         let outage = hosts.until_outage(hosts.with_endpoint("10.77.0.1:4701"), &metaservers, &[]);
@@ -172,11 +194,11 @@ fn the_status_explains_each_stage_of_an_outage() {
         hosts.kill(Role::Server(ServerId(3)));
         let outage = hosts.until_outage(hosts.admin(), &[SILENT; 3], &["up", "up", SILENT]);
         assert!(remedy(&outage).contains("`systemctl start tandem-server@3` on node-3"));
-        assert_ne!(outage["key_sets"]["served"], KEY_SETS);
-        hosts.until_writable(&outage["key_sets"]["served"]);
+        let is_partial = |readable| readable < u64::from(KEY_SETS) && readable == hosts.writable();
+        hosts.until_readable(&[SILENT; 3], &["up", "up", SILENT], is_partial);
         hosts.start_server(3);
-        let waiting = hosts.until_outage(hosts.admin(), &[SILENT; 3], &["up", "up", "not-ready"]);
-        assert_eq!(waiting["key_sets"], outage["key_sets"]);
+        let is_partial = |readable| readable < u64::from(KEY_SETS) && readable == hosts.writable();
+        let waiting = hosts.until_readable(&[SILENT; 3], &["up", "up", "not-ready"], is_partial);
         assert!(!remedy(&waiting).contains("Start server"), "{waiting}");
 
         // Everything is down.
@@ -194,5 +216,40 @@ fn the_status_explains_each_stage_of_an_outage() {
         hosts.run(&["wait", "--ready", "--timeout", "2m"]).assert_code(0);
         let status = hosts.run(&["status", "--timeout", "1m", "-o", "json"]).assert_code(0).json();
         assert!(status["outage"].is_null(), "{status}");
+    });
+}
+
+#[test]
+fn the_status_tells_a_cut_to_this_host_from_a_cut_between_the_servers() {
+    isolated(|| {
+        let mut hosts = NamedHosts::start();
+
+        // Only the workstation is cut off from the active metaserver.
+        let outage = wait::until("the report of the standbys", RECOVERY_TIMEOUT, || {
+            let mut outages = HOSTS.into_iter().map(|host| {
+                hosts.network.cut(WORKSTATION, host as Node);
+                let status = hosts.run(&["status", "--timeout", "1s", "-o", "json"]).json();
+                hosts.network.heal();
+                (host, status["outage"].clone())
+            });
+            let found = outages.find(|(_, outage)| outage["cause"] == "active-unreachable");
+            found.ok_or_else(|| "no cut has this cause".to_owned())
+        });
+        let (active, outage) = outage;
+        let summary = format!("A standby reports that metaserver {active} is active");
+        assert!(outage["summary"].to_string().contains(&summary), "{outage}");
+        assert!(remedy(&outage).contains(&format!("reaches node-{active}:")), "{outage}");
+        assert!(!remedy(&outage).contains("Start"), "{outage}");
+
+        // Every server answers the workstation, but none reaches another.
+        for host in HOSTS {
+            hosts.kill(meta_role(host));
+        }
+        for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+            hosts.network.cut(a, b);
+        }
+        let is_unserved = |readable| readable < u64::from(KEY_SETS) && readable == hosts.writable();
+        let outage = hosts.until_readable(&[SILENT; 3], &["up"; 3], is_unserved);
+        assert!(remedy(&outage).contains("servers reach each other"), "{outage}");
     });
 }

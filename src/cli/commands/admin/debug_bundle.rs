@@ -27,6 +27,7 @@ use crate::output::counted;
 use crate::parser::globals::GlobalOptions;
 use crate::runner::{self, AuthenticatedClient};
 use crate::status;
+use crate::status::outage::{self, Outage};
 
 /// The default timeout of the requests to the metaserver.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,7 +92,13 @@ impl LocalTask for Args {
                 bundle.add("status.txt", Ok(message.into_bytes()))?;
                 bundle.add("status.json", Ok(json.into_bytes()))?;
             }
-            Err(reason) => bundle.add("status.txt", Err(reason))?,
+            Err(MissingStatus { reason, outage }) => {
+                bundle.add("status.txt", Err(reason))?;
+                if let Some(outage) = outage {
+                    bundle.add("outage.txt", Ok(outage.text().into_bytes()))?;
+                    bundle.add("outage.json", Ok(format!("{:#}\n", outage.json()).into_bytes()))?;
+                }
+            }
         }
         if let Some(cluster) = cluster {
             bundle.add_metrics_and_logs(cluster)?;
@@ -159,13 +166,20 @@ fn without_private_key(content: Vec<u8>) -> Result<Vec<u8>, String> {
     Ok(content)
 }
 
+/// Why there is no status, and what `tandem status` prints instead.
+struct MissingStatus {
+    reason: String,
+    outage: Option<Box<Outage>>,
+}
+
 /// The status as text and as JSON.
 fn overview(
     config: &ResolvedClientConfig,
     globals: &GlobalOptions,
-) -> Result<(String, String), String> {
+) -> Result<(String, String), MissingStatus> {
     let AuthenticatedClient { client, credentials } =
-        runner::connect(config, globals, &TaskProfile::STATUS).map_err(|it| it.to_string())?;
+        runner::connect(config, globals, &TaskProfile::STATUS)
+            .map_err(|error| MissingStatus { reason: error.to_string(), outage: None })?;
     let context = CommandContext {
         client,
         config: config.clone(),
@@ -176,9 +190,12 @@ fn overview(
         timeout: globals.timeout.unwrap_or(STATUS_TIMEOUT),
         format: globals.format,
     };
-    let overview = block_on(status::fetch(&context, context.timeout));
+    let overview = block_on(status::fetch(&context, context.timeout)).map_err(|error| {
+        let outage = block_on(outage::investigate(&context, &error)).map(Box::new);
+        MissingStatus { reason: error.message, outage }
+    });
     block_on(context.client.close());
-    let mut overview = overview.map_err(|failure| failure.message)?;
+    let mut overview = overview?;
     // A bundle contains no keys.
     overview.integrity.iter_mut().for_each(|(_, report)| report.list_at_most(0));
     for ending in &mut overview.process_exits {

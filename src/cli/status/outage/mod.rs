@@ -1,17 +1,21 @@
 //! The status of a cluster whose active metaserver does not answer: the processes that answer, the
-//! key sets that are still served, and the remedy.
+//! key sets that answer a read, and the remedy.
 //!
-//! No request is made for this purpose. The outcome of a client's handshake gives the state of a
-//! process, and a server has the view that the last active metaserver sent it.
+//! The report states only what this host has observed. The outcome of a client's handshake gives
+//! the state of a process, and a server has the view that the last active metaserver sent it.
 //!
 //! | Module | Purpose |
 //! |---|---|
 //! | `probe` | dials the metaservers and servers |
-//! | `advice` | derives the diagnosis and the remedy |
+//! | `reads` | reads from each key set |
+//! | `advice` | derives the diagnosis |
+//! | `remedy` | derives the steps to take |
 //! | `render` | the text and the JSON |
 
 mod advice;
 mod probe;
+mod reads;
+mod remedy;
 mod render;
 #[cfg(test)]
 mod tests;
@@ -30,6 +34,17 @@ pub struct Outage {
     servers: Vec<ProbedProcess>,
     /// The newest view among the servers. A node's certificate may not read it.
     view: Option<View>,
+    /// The metaserver that a standby hears as the active one, if its redirect reveals that.
+    reported_active: Option<Address>,
+    /// Whether each key set has answered a read. `None` if this client could not try.
+    readable: Option<Vec<bool>>,
+}
+
+impl Outage {
+    /// Whether a standby has answered, so that the cluster's metaservers are not simply silent.
+    pub fn has_standby(&self) -> bool {
+        self.metaservers.iter().any(|it| it.outcome == ProbeOutcome::Standby)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -66,16 +81,27 @@ impl ProbedProcess {
         !matches!(self.outcome, ProbeOutcome::Silent | ProbeOutcome::Failed(_))
     }
 
+    fn is_silent(&self) -> bool {
+        self.outcome == ProbeOutcome::Silent
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(self.outcome, ProbeOutcome::Failed(_))
+    }
+
+    fn name(&self, role: &str) -> String {
+        self.id.map_or(format!("the {role} at {}", self.address), |id| format!("{role} {id}"))
+    }
+
     fn host(&self) -> String {
         let address = self.address.to_string();
         tandem_server::status::hosts::host_part(&address).to_owned()
     }
 }
 
-/// The key sets, by the state of the servers that hold their replicas.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 struct KeySetCounts {
     total: usize,
-    /// The servers of all replicas answer.
-    served: usize,
+    /// The key sets that have answered a read.
+    readable: usize,
 }

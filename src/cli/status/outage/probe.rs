@@ -18,12 +18,15 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::view::View;
 use tandem_protocol::wire::{self, Frame, HelloRefusal};
+use tandem_server::Exit;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::reads::readable_key_sets;
 use super::{MetaserverStore, Outage, ProbeOutcome, ProbedProcess};
 use crate::context::CommandContext;
+use crate::failure::CommandError;
 
 /// The limit for all probes together. A dial of a silent host fails after a second, and may follow
 /// a DNS lookup and a redirect.
@@ -32,17 +35,26 @@ const PROBE_TIMEOUT: Span = Span::from_millis(1_500);
 /// Bounds the addresses that standbys can add. A cluster has at most nine metaservers.
 const METASERVERS_MAX: usize = 32;
 
-/// Probes the cluster. `None` if this process cannot load its certificate or start a thread.
-pub async fn investigate(context: &CommandContext) -> Option<Outage> {
-    let (files, location) = (&context.credentials.files, context.config.location.clone());
+/// Probes the cluster after a request for the status has failed with `error`. `None` if that is no
+/// outage, or if this process cannot load its certificate or start a thread.
+pub async fn investigate(context: &CommandContext, error: &CommandError) -> Option<Outage> {
+    if error.exit != Exit::Unavailable || context.client.revocation().is_some() {
+        return None;
+    }
+    let (config, own) = (context.config.clone(), context.credentials.clone());
+    let files = &context.credentials.files;
     let credentials =
         LiveCredentials::load(&context.config.ca_file, &files.certificate, &files.key).ok()?;
     let (sender, outage) = oneshot::channel();
     // The result leaves the thread before its runtime ends, which may wait for a DNS lookup.
     let work = async move || {
         let prober = Prober { credentials, deadline: clock::now() + PROBE_TIMEOUT };
-        let found = match &location {
-            ClusterLocation::Listed(cluster) => prober.probe_listed(cluster).await,
+        let found = match &config.location {
+            ClusterLocation::Listed(cluster) => {
+                let reads = readable_key_sets(&config, own, prober.deadline);
+                let (outage, readable) = tokio::join!(prober.probe_listed(cluster), reads);
+                Outage { readable, ..outage }
+            }
             ClusterLocation::Endpoints(endpoints) => prober.probe_endpoints(endpoints).await,
         };
         // The command may have been interrupted.
@@ -96,8 +108,9 @@ impl Prober {
         } else {
             MetaserverStore::File
         };
+        let reported_active = reported_active(&metaservers);
         let (metaservers, servers) = (sorted(metaservers), sorted(servers));
-        Outage { store: Some(store), metaservers, servers, view }
+        Outage { store: Some(store), metaservers, servers, view, reported_active, readable: None }
     }
 
     /// Also dials the metaservers that a standby names (rule 82).
@@ -119,8 +132,9 @@ impl Prober {
             next = result.named.clone();
             results.push(result);
         }
-        let metaservers = sorted(without_aliases(results));
-        Outage { store: None, metaservers, servers: Vec::new(), view: None }
+        let reported_active = reported_active(&results);
+        let (metaservers, servers) = (sorted(without_aliases(results)), Vec::new());
+        Outage { store: None, metaservers, servers, view: None, reported_active, readable: None }
     }
 
     async fn probe(self, expected: Identity, id: Option<u16>, address: Address) -> ProbeResult {
@@ -173,6 +187,23 @@ impl Prober {
         QuicEndpoint::bind(any, self.credentials.clone(), EndpointOptions::default())
             .map_err(|error| HandshakeError::NotStarted(error.to_string()))
     }
+}
+
+/// A standby's redirect has the addresses of its file, and then the IP address from which it hears
+/// the active metaserver, unless the file has that address. So a last address that repeats one of
+/// the names is the active metaserver. A file with IP addresses reveals nothing.
+fn reported_active(results: &[ProbeResult]) -> Option<Address> {
+    results.iter().find_map(|standby| {
+        let (last, listed) = standby.named.split_last()?;
+        let heard = last.ip()?;
+        let mut on_host = results.iter().filter(|result| {
+            listed.contains(&result.process.address)
+                && result.resolved.iter().any(|it| it.ip() == heard.ip())
+        });
+        // The standby guesses the port, so metaservers that share a host cannot be told apart.
+        let active = on_host.next().filter(|it| it.resolved.contains(&heard))?;
+        on_host.next().is_none().then(|| active.process.address.clone())
+    })
 }
 
 /// Keeps one result for each metaserver. The address in `cluster.toml`, which a standby has named,

@@ -22,7 +22,8 @@ impl Outage {
     }
 
     pub fn json(&self) -> Value {
-        let key_sets = self.key_sets().map(|it| json!({ "total": it.total, "served": it.served }));
+        let key_sets =
+            self.key_sets().map(|it| json!({ "total": it.total, "readable": it.readable }));
         json!({
             "cause": self.cause().name(),
             "summary": self.summary(),
