@@ -57,6 +57,7 @@ pub use self::file::BLOCK_BYTES_MAX;
 pub use self::omissions::{Omission, require_complete};
 pub use self::take::back_up;
 pub use self::transfer::download::{Downloaded, download};
+pub use self::transfer::field_ttls::{ClusterClock, FIELD_CLOCK_TOLERANCE_MS, field_delay_ms};
 pub use self::transfer::upload::{CollectionUpload, UploadError};
 pub use self::transfer::{local::CollectionView, spool::PageSpool};
 pub use self::verify::{Verified, verify};

@@ -102,13 +102,19 @@ impl CollectionView<'_> {
         next_field_deadline(self.kind, &self.header).map(|deadline| deadline.0)
     }
 
+    /// `delay_ms`, or 0 if this is no hash with deadlines that can move that far.
+    pub fn valid_delay(&self, delay_ms: i64) -> i64 {
+        let moved = self.earliest_field_deadline().and_then(|it| it.checked_add_signed(delay_ms));
+        if moved.is_some_and(|deadline| deadline > 0) { delay_ms } else { 0 }
+    }
+
     /// A copy whose fields expire `delay_ms` later, if this is a hash whose fields have TTLs. Saved
     /// fields thus keep their remaining TTLs, as keys do.
     pub fn with_delayed_fields(
         &self,
         delay_ms: i64,
     ) -> Result<Option<LocalCollection>, LocalCollectionError> {
-        if delay_ms == 0 || self.earliest_field_deadline().is_none() {
+        if self.valid_delay(delay_ms) == 0 {
             return Ok(None);
         }
         let (mut copy, mut cursor) = (LocalCollection::new(usize::MAX), Some(RawCursor::default()));

@@ -70,8 +70,7 @@ pub fn decode(payload: &[u8]) -> Result<DecodedValue, PayloadError> {
 #[must_use]
 pub fn field_deadlines(payload: &[u8]) -> Vec<(Bytes, u64)> {
     let mut deadlines = Vec::new();
-    // The numbers of the types of such hashes.
-    if let [22..=25, ..] = payload
+    if has_field_ttls(payload)
         && let Some((value, &[low, high, ..])) = payload.split_last_chunk::<10>()
     {
         let (version, bytes_max) =
@@ -84,6 +83,24 @@ pub fn field_deadlines(payload: &[u8]) -> Vec<(Bytes, u64)> {
         });
     }
     deadlines
+}
+
+/// A copy whose fields expire `delay_ms` later, if this is a valid hash whose fields have TTLs.
+#[must_use]
+pub fn with_delayed_fields(payload: &[u8], delay_ms: i64) -> Option<Bytes> {
+    if delay_ms == 0 || !has_field_ttls(payload) {
+        return None;
+    }
+    let DecodedValue::Collection(hash) = decode(payload).ok()? else { return None };
+    let delayed = hash.view()?.with_delayed_fields(delay_ms).ok()??;
+    let mut copy = Vec::new();
+    encode(&mut copy, RdbValue::Collection(&delayed.view()?), RdbVersion::V12).ok()?;
+    Some(copy.into())
+}
+
+/// By the number of its type.
+fn has_field_ttls(payload: &[u8]) -> bool {
+    matches!(payload, [22..=25, ..])
 }
 
 /// The limit on the decompressed data and the elements of a payload of this length.

@@ -17,12 +17,13 @@ use crate::namespaces::quoted_key;
 use crate::positions::unexpected_reply;
 use crate::text::{LineFormat, counted, record, record_object};
 use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_busy};
-use crate::transfer::field_ttls::{TargetClock, convert};
+use crate::transfer::field_ttls::{ClusterClock, field_delay_ms};
 use crate::{BackupContext, BackupError, BackupErrorKind, KeyFailure, Omission, require_complete};
 
 pub struct ExportPrinter<'a, W> {
     context: &'a BackupContext,
     session: Session,
+    clock: ClusterClock,
     out: W,
     filter: CollectionFilter,
     /// Why the export lacks TTLs. No further TTLs are requested once this is known.
@@ -39,6 +40,7 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
         ExportPrinter {
             context,
             session,
+            clock: ClusterClock::default(),
             out,
             filter,
             ttl_warning: None,
@@ -166,7 +168,11 @@ impl<'a, W: Write> ExportPrinter<'a, W> {
                 }
                 Some(view) => {
                     let fields = self.json_fields(key, None, version)?;
-                    let local = block_on(convert(&self.session, key, &view, TargetClock::Local))?;
+                    if view.earliest_field_deadline().is_some() {
+                        block_on(self.clock.refresh(&self.session, key))?;
+                    }
+                    let local = view.with_delayed_fields(field_delay_ms(self.clock.ahead_ms(), 0));
+                    let local = local.map_err(|error| error.of_key(key))?;
                     let view = local.as_ref().and_then(|copy| copy.view()).unwrap_or(view);
                     write_collection(&mut self.out, key, fields, &view)?;
                 }

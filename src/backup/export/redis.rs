@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tandem_rdb::reader::describe_key;
-use tandem_rdb::writer::{RdbVersion, RdbWriter};
+use tandem_rdb::writer::{RdbValue, RdbVersion, RdbWriter};
 use tandem_rdb::{functions, payload};
 
 use super::ExportError;
@@ -18,6 +18,7 @@ use crate::remote::connection::{RedisConnection, encode_arguments};
 use crate::remote::info::{RedisInfo, RedisRole};
 use crate::remote::slots::HashSlots;
 use crate::remote::url::RedisUrl;
+use crate::transfer::field_ttls::field_delay_ms;
 use crate::transfer::list::ListingError;
 
 /// The limits on the commands that are sent before their replies are read. A larger payload is
@@ -215,6 +216,14 @@ impl TargetPrimary {
             self.flush()?;
         }
         let version = self.field_ttl_version.filter(|_| value.has_field_ttls()).unwrap_or(version);
+        let delayed = match value {
+            RdbValue::Collection(collection) => collection
+                .with_delayed_fields(field_delay_ms(0, self.clock.ahead_ms()))
+                .map_err(|error| failure(key, ListingError::Collection(error)))?,
+            RdbValue::String(_) => None,
+        };
+        let delayed = delayed.as_ref().and_then(|copy| copy.view());
+        let value = delayed.as_ref().map_or(value, RdbValue::Collection);
         let mut payload = tempfile::spooled_tempfile(PIPELINE_BYTES_MAX);
         let encoded = payload::encode(BufWriter::new(&mut payload), value, version);
         encoded.map_err(|error| failure(key, error))?;

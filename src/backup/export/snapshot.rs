@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_client::block_on;
 use tandem_os::clock;
 use tandem_protocol::database::{
     DatabaseNumber, SHARED_FUNCTIONS_KEY, is_functions_key, is_import_key,
@@ -34,7 +35,7 @@ use crate::recovery_point::RecoveryPoint;
 use crate::replay::RestoreTime;
 use crate::row::{SavedExpiration, SavedRow};
 use crate::take::{BackupOptions, take_backup};
-use crate::transfer::field_ttls;
+use crate::transfer::field_ttls::{self, ClusterClock};
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::{PageSpool, temporary_file_error};
 use crate::{BackupContext, BackupError, Frontend, Omission, SignalCheck, Stage, now_ms};
@@ -54,7 +55,7 @@ pub struct Snapshot {
     point: RecoveryPoint,
     /// The Unix time from which the saved TTLs count.
     ttl_origin_ms: u64,
-    /// How much later than their saved deadlines the fields of hashes expire.
+    /// The delay that converts the saved deadlines of hash fields to this machine's clock.
     field_delay_ms: i64,
     frontend: &'static dyn Frontend,
     signals: SignalCheck,
@@ -103,10 +104,17 @@ impl Snapshot {
         let ttl_origin_ms = if has_origin { started_ms } else { now_ms() };
         let mut point = RecoveryPoint::open(directory.path(), RestoreTime::default(), &mut drop)?;
         point.keyspaces = KeyspaceMap::only(context.keyspace, Keyspace::Shared);
+        let cluster = ClusterClock::default();
+        let key = context.keyspace.functions_key();
+        let ahead_ms = match block_on(cluster.refresh(&context.session(), &key)) {
+            Ok(()) => cluster.ahead_ms(),
+            // Version 0.2.0 cannot answer. The backup's own reading is only a little older.
+            Err(_) => field_ttls::age_ms(point.ttl_clock).saturating_neg(),
+        };
         let snapshot = Snapshot::new(point, frontend, signals);
         Ok(Snapshot {
             ttl_origin_ms,
-            field_delay_ms: 0,
+            field_delay_ms: field_ttls::field_delay_ms(ahead_ms, 0),
             _temporary_backup: Some(directory),
             ..snapshot
         })

@@ -16,7 +16,6 @@ use tandem_protocol::types::Key;
 use super::item::{ImportCollection, ImportRecord};
 use super::loader::{ImportCounts, ImportWriter, TtlStart};
 use crate::transfer::download::{Downloaded, download, download_busy};
-use crate::transfer::field_ttls::{TargetClock, convert};
 use crate::{BackupContext, BackupError, KeyFailure, Stage};
 
 /// The keys that are read concurrently, and the writes in flight.
@@ -112,12 +111,15 @@ fn copy_keys(
                     let value = view.string().map_err(|error| error.of_key(&from))?;
                     writer.put(ImportRecord { key, value, ttl });
                 }
-                Some(view) => {
-                    let local = block_on(convert(session, &from, &view, TargetClock::Local))?;
-                    let content = local.unwrap_or(*content);
-                    writer.put_collection(ImportCollection { key, content, ttl })?;
+                _ => {
+                    let content = *content;
+                    writer.put_collection(ImportCollection {
+                        key,
+                        content,
+                        ttl,
+                        field_clock: None,
+                    })?;
                 }
-                None => {}
             },
             Downloaded::Absent | Downloaded::Changed => {}
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::remote::clock::ServerClock;
 use crate::transfer::local::{LocalCollection, LocalCollectionError};
 
 /// Notes beyond this many topics are dropped, because the input chooses some of the topics.
@@ -35,6 +36,8 @@ pub struct ImportCollection {
     pub key: Bytes,
     pub content: LocalCollection,
     pub ttl: Option<Duration>,
+    /// The clock of the deadlines of a hash's fields; none for that of the target cluster.
+    pub field_clock: Option<ServerClock>,
 }
 
 /// An error is the last item.

@@ -13,6 +13,8 @@ use tandem_protocol::time::Time;
 
 use super::window::ImportWindow;
 use crate::import::item::{ImportCollection, ImportRecord};
+use crate::remote::clock::ServerClock;
+use crate::transfer::field_ttls::{ClusterClock, field_delay_ms};
 use crate::transfer::local::CollectionView;
 use crate::transfer::upload::{CollectionUpload, UploadError};
 use crate::{BackupContext, BackupError, BackupErrorKind, Progress};
@@ -87,6 +89,7 @@ pub(super) struct ImportWriter<'a> {
     window: ImportWindow,
     context: &'a BackupContext,
     ttl_start: TtlStart,
+    clock: ClusterClock,
     progress: Progress,
     pub counts: ImportCounts,
     /// The time of the last successful write, or of the start.
@@ -108,6 +111,7 @@ impl<'a> ImportWriter<'a> {
             window: ImportWindow::new(outstanding_max, context.timeout),
             context,
             ttl_start,
+            clock: ClusterClock::default(),
             progress,
             counts: ImportCounts::default(),
             last_success: clock::now(),
@@ -150,11 +154,19 @@ impl<'a> ImportWriter<'a> {
     /// # Errors
     /// The import must stop, because of a signal.
     pub fn put_collection(&mut self, collection: ImportCollection) -> Result<(), BackupError> {
-        let ImportCollection { key, content, ttl } = collection;
+        let ImportCollection { key, content, ttl, field_clock } = collection;
         let ttl_ms = self.ttl_start.remaining_ms(ttl);
         let Some(view) = content.view() else { return Ok(()) };
+        let field_clock = field_clock.filter(|_| view.earliest_field_deadline().is_some());
+        let field_delay_ms = self.field_delay(field_clock);
+        if field_clock.is_some()
+            && let Err(failure) = block_on(self.clock.refresh(&self.session, &key))
+        {
+            self.count(Err(failure));
+            return Ok(());
+        }
         if view.is_large() {
-            return self.put_large_collection(&key, &view, &ttl_ms);
+            return self.put_large_collection(&key, &view, &ttl_ms, &field_delay_ms);
         }
         let bytes = key.len() + view.bytes();
         self.reserve(&key, bytes);
@@ -162,8 +174,9 @@ impl<'a> ImportWriter<'a> {
         let mut reply: PendingWriteReply = Box::pin(async move {
             let collection = &content.view().expect("the collection is not empty");
             let (session, key, ttl_ms) = (&session, &own_key, &ttl_ms);
+            let (field_delay_ms, before_write) = (&field_delay_ms, &|_| Ok(()));
             let upload =
-                CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| Ok(()) };
+                CollectionUpload { session, key, collection, ttl_ms, field_delay_ms, before_write };
             upload.run(Only::Always).await.map(drop).map_err(UploadError::into_cause)
         });
         // The first poll sends the write.
@@ -174,6 +187,18 @@ impl<'a> ImportWriter<'a> {
         Ok(())
     }
 
+    /// Takes the clock of a hash that has just been read. The result computes the delay of its
+    /// deadlines.
+    fn field_delay(&self, source: Option<ServerClock>) -> impl Fn() -> i64 + use<> {
+        let cluster = self.clock.clone();
+        let read_at = (self.ttl_start == TtlStart::WhenStored).then(clock::now);
+        move || {
+            let waited_ms = read_at.map_or(0, |it| clock::now().since(it).as_millis());
+            let delay_ms = source.map_or(0, |it| field_delay_ms(it.ahead_ms(), cluster.ahead_ms()));
+            delay_ms.saturating_add_unsigned(waited_ms)
+        }
+    }
+
     /// Writes a collection that needs several writes. Signals are caught only meanwhile: at any
     /// other time, no key is incomplete, and the import may be blocked on its input.
     fn put_large_collection(
@@ -181,12 +206,13 @@ impl<'a> ImportWriter<'a> {
         key: &Bytes,
         collection: &CollectionView<'_>,
         ttl_ms: &dyn Fn() -> Option<u64>,
+        field_delay_ms: &dyn Fn() -> i64,
     ) -> Result<(), BackupError> {
         while self.complete_oldest() {}
         let proceed = self.context.frontend.catch_signals()?;
-        let session = &self.session;
+        let (session, before_write) = (&self.session, &|_| proceed());
         let upload =
-            CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| proceed() };
+            CollectionUpload { session, key, collection, ttl_ms, field_delay_ms, before_write };
         let result = block_on(upload.run(Only::Always)).map(drop).map_err(UploadError::into_cause);
         // The message may name an incomplete key, so it is printed even after many failures.
         if let Err(failure) = &result

@@ -102,7 +102,8 @@ pub struct RdbEntry {
 
 pub enum RdbContent {
     String(Bytes),
-    Collection(Box<LocalCollection>),
+    /// With the clock of the deadlines of a hash's fields.
+    Collection(Box<LocalCollection>, ServerClock),
     /// Tandem cannot store the key.
     Unsupported,
 }
@@ -122,7 +123,8 @@ pub fn replicated_entries(
         let (key, content, ttl) = match item {
             Ok(ImportItem::Record(it)) => (it.key, RdbContent::String(it.value), it.ttl),
             Ok(ImportItem::Collection(it)) => {
-                (it.key, RdbContent::Collection(Box::new(it.content)), it.ttl)
+                let clock = it.field_clock.unwrap_or_default();
+                (it.key, RdbContent::Collection(Box::new(it.content), clock), it.ttl)
             }
             Ok(ImportItem::MissingKey(key, _)) => (key, RdbContent::Unsupported, None),
             Ok(ImportItem::Missing(_) | ImportItem::Skipped) => {

@@ -13,7 +13,7 @@ use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
 use super::writer::{POLL, SharedRestoreState};
 use crate::positions::unexpected_reply;
 use crate::transfer::download::{Downloaded, DownloadedVersion, download};
-use crate::transfer::field_ttls::is_expiring;
+use crate::transfer::field_ttls::{age_ms, is_expiring};
 use crate::transfer::local::{CollectionMatch, CollectionView};
 use crate::transfer::upload::{CollectionUpload, UploadError};
 use crate::{BackupError, KeyFailure};
@@ -38,7 +38,12 @@ impl CollectionRestore<'_> {
         let CollectionRestore { session, shared, key, collection, ttl_ms } = *self;
         let before_write = &|bytes| self.wait_for_rate_limit(bytes);
         let ttl_ms = &move || ttl_ms;
-        let upload = CollectionUpload { session, key, collection, ttl_ms, before_write };
+        if collection.earliest_field_deadline().is_some() {
+            shared.clock.refresh(session, key).await?;
+        }
+        let field_delay_ms = &|| age_ms(shared.saved_at).saturating_add(shared.clock.ahead_ms());
+        let upload =
+            CollectionUpload { session, key, collection, ttl_ms, field_delay_ms, before_write };
         for attempt in 0..if shared.policy.over { ATTEMPTS_MAX } else { 1 } {
             let inspects = shared.policy.expects_keys || attempt > 0;
             let inspection = if inspects {
@@ -116,7 +121,8 @@ impl CollectionRestore<'_> {
 
     /// Blocks the thread, whose other keys would have to wait for the same limit.
     fn wait_for_rate_limit(&self, bytes: usize) -> Result<(), BackupError> {
-        let deadline = clock::now() + self.shared.rate_limit.take(clock::now(), bytes);
+        let now = clock::now();
+        let deadline = if bytes == 0 { now } else { now + self.shared.rate_limit.take(now, bytes) };
         while self.shared.proceed().is_ok() {
             let left = deadline.since(clock::now());
             if left == Span::ZERO {

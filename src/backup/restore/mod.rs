@@ -28,17 +28,18 @@ use std::sync::atomic::AtomicBool;
 
 use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
 use tandem_protocol::keyspace::{Keyspace, has_prefix};
-use tandem_protocol::types::Key;
+use tandem_protocol::types::{Key, KeySet};
 
 use self::keep_alive::with_keep_alive;
 use self::key::ConflictPolicy;
 use self::leases::RestoredLeases;
 use self::rate_limit::RateLimit;
-use self::selection::{RestoreSelection, describe_prefix};
+use self::selection::{RestoreSelection, TargetKeySets, describe_prefix};
 use self::writer::{RestoreWriter, SharedRestoreState};
 use crate::omissions::OmittedKeys;
 use crate::recovery_point::RecoveryPoint;
 use crate::text::counted;
+use crate::transfer::field_ttls::ClusterClock;
 use crate::verify::verify_backup;
 use crate::{BackupContext, BackupError, Stage, in_parallel, threads, threads_under_load};
 
@@ -61,6 +62,9 @@ pub struct RestoreOptions {
     pub replaces: bool,
     /// Only keys that this other backup omits are restored, and existing keys are kept.
     pub omitted_by: Option<PathBuf>,
+    /// Unless empty, only keys of these key sets of the cluster are restored, and existing keys are
+    /// kept without `over`.
+    pub key_sets: Vec<KeySet>,
     /// Existing keys without a TTL are overwritten.
     pub over: bool,
     /// Existing keys with a TTL are overwritten too.
@@ -71,6 +75,14 @@ pub struct RestoreOptions {
     pub rate: Option<u64>,
 }
 
+impl RestoreOptions {
+    /// Whether only absent keys are restored.
+    #[must_use]
+    pub fn keeps_existing(&self) -> bool {
+        self.omitted_by.is_some() || !self.key_sets.is_empty() && !self.over
+    }
+}
+
 /// A restore that has passed all checks, and has not written anything.
 pub struct Restore<'a> {
     context: &'a BackupContext,
@@ -79,6 +91,7 @@ pub struct Restore<'a> {
     /// `options.prefixes`, in the keyspace of the context.
     prefixes: Vec<Key>,
     omitted: Option<OmittedKeys>,
+    key_sets: Option<TargetKeySets>,
     target: TargetClusterState,
     /// The number of keys to restore.
     pub keys: u64,
@@ -98,6 +111,10 @@ impl<'a> Restore<'a> {
             RecoveryPoint::open(&options.directory, options.time, &mut |it| frontend.warn(&it))?;
         verify_backup(&point.directory, &point.manifest, frontend)?;
         let session = context.session();
+        let key_sets = match &options.key_sets[..] {
+            [] => None,
+            sets => Some(TargetKeySets::new(block_on(session.engine().spread())?, sets)?),
+        };
         let missing;
         (point.keyspaces, missing) = namespaces::plan(context, options, &point.namespaces)?;
         let keyspace = context.keyspace;
@@ -121,6 +138,7 @@ impl<'a> Restore<'a> {
             point,
             prefixes,
             omitted,
+            key_sets,
             target,
             keys: 0,
             uncreated: KeyAndByteCount::default(),
@@ -169,7 +187,7 @@ impl<'a> Restore<'a> {
     /// Why the cluster's keys forbid this restore. A dry run continues, to show what overwriting
     /// them would do.
     pub fn refusal(&self) -> Option<BackupError> {
-        let expects_empty = !self.options.over && self.omitted.is_none();
+        let expects_empty = !self.options.over && !self.options.keeps_existing();
         self.target.occupied.as_ref().filter(|_| expects_empty).map(occupied)
     }
 
@@ -193,14 +211,21 @@ impl<'a> Restore<'a> {
         let Restore { context, options, point, target, .. } = self;
         let signals = context.frontend.catch_signals();
         let signals = signals.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
-        let mut deleted = 0;
+        let (mut deleted, mut kept) = (0, 0);
         // A dry run would count the keys under overlapping prefixes twice.
         let mut replaced = Vec::from_iter(self.prefixes.iter().filter(|_| options.replaces));
         replaced.sort();
         replaced.dedup_by(|longer, shorter| has_prefix(longer, shorter));
         for prefix in replaced {
             let count = block_on(replace::delete_keys(&context.session(), prefix, options.dry_run));
-            deleted += count.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
+            let count = count.map_err(|cause| RestoreSummary::default().incomplete(cause))?;
+            (deleted, kept) = (deleted + count.deleted, kept + count.kept);
+        }
+        if kept > 0 {
+            let kept = counted(kept, "key");
+            context.frontend.warn(&format!(
+                "warning: --replace has not deleted {kept} that other clients wrote meanwhile"
+            ));
         }
         let rate = options.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });
         let limits = &context.limits;
@@ -208,11 +233,12 @@ impl<'a> Restore<'a> {
         let RestoreOptions { over, over_ttl, dry_run, .. } = **options;
         // A dry run has not deleted the keys that it replaces.
         let expects_keys = target.occupied.is_some() && !(dry_run && options.replaces);
-        let keeps_existing = self.omitted.is_some();
+        let keeps_existing = options.keeps_existing();
         let shared = SharedRestoreState {
             policy: ConflictPolicy { expects_keys, keeps_existing, over, over_ttl, dry_run },
             rate_limit: RateLimit::new(rate),
             saved_at: point.ttl_clock,
+            clock: ClusterClock::default(),
             frontend: context.frontend,
             signals,
             failure: Mutex::default(),
@@ -235,7 +261,7 @@ impl<'a> Restore<'a> {
     fn selection(&self) -> RestoreSelection<'_> {
         let prefixes = &self.prefixes;
         let omitted = self.omitted.as_ref();
-        RestoreSelection { point: &self.point, prefixes, omitted }
+        RestoreSelection { point: &self.point, prefixes, omitted, key_sets: self.key_sets.as_ref() }
     }
 }
 
@@ -280,7 +306,8 @@ fn occupied(prefix: &Key) -> BackupError {
         false => format!("the cluster already has keys {}:", describe_prefix(prefix)),
     };
     let message = format!(
-        "{found} add --over, which overwrites the keys that are in the backup and keeps all others"
+        "{found} add --over, which overwrites the keys that are in the backup and keeps all \
+         others; to restore only lost key sets, add --key-sets instead"
     );
     BackupError::refused(message)
 }

@@ -61,6 +61,9 @@ pub(super) fn plan(
                 }
                 map.0.insert(Keyspace::Namespace(namespace.prefix), Keyspace::Namespace(prefix));
             }
+            None if !options.key_sets.is_empty() => context.frontend.warn(&format!(
+                "warning: the namespace {name} does not exist, and --key-sets does not create it"
+            )),
             None => missing.push(namespace.clone()),
         }
     }

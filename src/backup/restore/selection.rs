@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::database::Database;
 use tandem_protocol::keyspace::Keyspace;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::{ValueKind, length_of};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::text;
-use tandem_protocol::types::{Key, Value};
+use tandem_protocol::types::{Key, KeySet, Value};
 
+use super::key::restored_name;
 use crate::BackupError;
 use crate::collections::{paged_id, spool_pages};
 use crate::file::BackupBlock;
@@ -27,6 +29,30 @@ pub(super) struct RestoreSelection<'a> {
     pub(super) prefixes: &'a [Key],
     /// If set, a key must also be one of these.
     pub(super) omitted: Option<&'a OmittedKeys>,
+    /// If set, a key must also belong to one of these.
+    pub(super) key_sets: Option<&'a TargetKeySets>,
+}
+
+/// Some key sets of the target cluster, which may have another number of them than the backup.
+pub(super) struct TargetKeySets {
+    partitioner: Partitioner,
+    sets: Vec<KeySet>,
+}
+
+impl TargetKeySets {
+    pub(super) fn new(partitioner: Partitioner, sets: &[KeySet]) -> Result<Self, BackupError> {
+        match sets.iter().find(|set| set.0 >= partitioner.count) {
+            Some(KeySet(set)) => Err(BackupError::local(format!(
+                "the cluster has no key set {set}; --key-sets takes numbers from 0 to {}",
+                partitioner.count - 1
+            ))),
+            None => Ok(TargetKeySets { partitioner, sets: sets.to_vec() }),
+        }
+    }
+
+    fn contains(&self, key: &Key) -> bool {
+        self.sets.contains(&self.partitioner.key_set(&restored_name(key.clone())))
+    }
 }
 
 /// The last version of a key.
@@ -47,7 +73,9 @@ pub(super) type SelectedKeyIndex = BTreeMap<Key, LatestKeyVersion>;
 
 impl RestoreSelection<'_> {
     pub(super) fn contains(&self, key: &Key) -> bool {
-        is_selected(self.prefixes, key) && self.omitted.is_none_or(|it| it.contains(key))
+        is_selected(self.prefixes, key)
+            && self.omitted.is_none_or(|it| it.contains(key))
+            && self.key_sets.is_none_or(|it| it.contains(key))
     }
 
     /// The prefixes, and those that name no database in every numbered database.

@@ -95,7 +95,8 @@ pub(super) fn check(
     if let Some(prefix) = demand.unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
         let range = describe_prefix(prefix);
-        let message = format!("the backup has no key {range}{at}; nothing was written");
+        let sets = if selection.key_sets.is_some() { " for these key sets" } else { "" };
+        let message = format!("the backup has no key {range}{sets}{at}; nothing was written");
         return Err(BackupError { kind: BackupErrorKind::NoMatch, message });
     }
     if demand.renamed > 0 {

@@ -30,7 +30,7 @@ use crate::manifest::ManifestKeySet;
 use crate::namespaces::quoted_key;
 use crate::partial_index::PartialIndex;
 use crate::row::SavedRow;
-use crate::transfer::field_ttls;
+use crate::transfer::field_ttls::ClusterClock;
 use crate::transfer::local::CollectionView;
 use crate::transfer::spool::PageSpool;
 use crate::transfer::upload::UploadError;
@@ -56,6 +56,7 @@ pub(super) struct SharedRestoreState {
     pub(super) rate_limit: RateLimit,
     /// The TTL clock at the recovery point.
     pub(super) saved_at: Expiry,
+    pub(super) clock: ClusterClock,
     pub(super) frontend: &'static dyn Frontend,
     pub(super) signals: SignalCheck,
     /// The first failure.
@@ -275,10 +276,7 @@ impl<'a> RestoreWriter<'a> {
         let own_key = key.clone();
         let outcome = Box::pin(async move {
             let key = &own_key;
-            let saved = CollectionView { kind, header, pages: &pages };
-            let delayed = saved.with_delayed_fields(field_ttls::age_ms(shared.saved_at));
-            let delayed = delayed.map_err(|error| error.of_key(key))?;
-            let collection = &delayed.as_ref().and_then(|copy| copy.view()).unwrap_or(saved);
+            let collection = &CollectionView { kind, header, pages: &pages };
             CollectionRestore { session, shared, key, collection, ttl_ms }.run().await
         });
         self.bytes += bytes;

@@ -7,6 +7,10 @@
 //! Most collections need one write, which is atomic. A larger one is visible while it is
 //! incomplete, and already has its TTL. An upload that fails deletes its incomplete collection, or
 //! says that it may remain.
+//!
+//! The deadlines of a hash's fields follow all fields, and take effect with the last write. A rate
+//! limit therefore delays them before the last fields are sent: the wait shortens no TTL, and the
+//! hash does not look complete meanwhile.
 
 use tandem_client::Session;
 use tandem_client::engine::BatchOutcome;
@@ -19,7 +23,6 @@ use tandem_protocol::message::{
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 
-use super::field_ttls::{TargetClock, convert};
 use super::local::CollectionView;
 use crate::{BackupError, BackupErrorKind};
 
@@ -55,28 +58,33 @@ pub struct CollectionUpload<'a> {
     pub collection: &'a CollectionView<'a>,
     /// Returns the TTL. It is called when the first write is sent.
     pub ttl_ms: &'a dyn Fn() -> Option<u64>,
-    /// Called with the size of each write before it is sent. It may wait, or end the upload.
+    /// Returns the delay that converts the deadlines of fields to the cluster's clock. It is called
+    /// when the last fields are sent.
+    pub field_delay_ms: &'a dyn Fn() -> i64,
+    /// Called before each write, with the bytes that no earlier call has included. It may wait, or
+    /// end the upload.
     pub before_write: &'a dyn Fn(usize) -> Result<(), BackupError>,
+}
+
+/// The last chunks of a hash whose fields have TTLs: that with its last fields, and all later ones.
+struct DeadlineChunks {
+    start: RawCursor,
+    bytes: usize,
+    /// Set when the upload reaches `start`.
+    delay_ms: Option<i64>,
 }
 
 impl CollectionUpload<'_> {
     /// Returns false, and writes nothing, if `only` does not hold.
     pub async fn run(&self, only: Only) -> Result<bool, UploadError> {
-        let converted =
-            convert(self.session, self.key, self.collection, TargetClock::Cluster).await?;
-        match converted.as_ref().and_then(|copy| copy.view()) {
-            Some(view) => CollectionUpload { collection: &view, ..*self }.write_all(only).await,
-            None => self.write_all(only).await,
-        }
-    }
-
-    async fn write_all(&self, only: Only) -> Result<bool, UploadError> {
+        let mut deadlines = self.deadline_chunks()?;
         let (chunk, next) = self.chunk(RawCursor::default())?;
         if next.is_some() {
             self.check_elements().await?;
         }
         let delete = (only != Only::Absent).then(|| self.update(Action::Delete, Value::new()));
-        let append = self.append_step(chunk).map_err(UploadError::Cancelled)?;
+        self.wait(RawCursor::default(), &chunk, &mut deadlines).map_err(UploadError::Cancelled)?;
+        let append = self.append_step(chunk, deadlines.as_ref())?;
         let ttl_ms = (self.ttl_ms)();
         let sent_at = clock::now();
         let expire = ttl_ms.map(|it| Action::Expire(Ttl::Milliseconds(it.max(1)), When::Always));
@@ -90,7 +98,7 @@ impl CollectionUpload<'_> {
             }
             Err(failure) => return Err(failure.into()),
         };
-        let failure = match self.append(next, &mut revision).await {
+        let failure = match self.append(next, &mut revision, deadlines).await {
             Ok(true) => return Ok(true),
             Ok(false) => {
                 let age_ms = clock::now().since(sent_at).as_millis() + CLOCK_TOLERANCE_MS;
@@ -136,10 +144,12 @@ impl CollectionUpload<'_> {
         &self,
         mut cursor: Option<RawCursor>,
         revision: &mut Revision,
+        mut deadlines: Option<DeadlineChunks>,
     ) -> Result<bool, BackupError> {
         while let Some(from) = cursor {
             let (chunk, next) = self.chunk(from)?;
-            let steps = vec![self.append_step(chunk)?];
+            self.wait(from, &chunk, &mut deadlines)?;
+            let steps = vec![self.append_step(chunk, deadlines.as_ref())?];
             let Some(written) = self.write(Only::Revision(*revision), steps).await? else {
                 return Ok(false);
             };
@@ -148,9 +158,53 @@ impl CollectionUpload<'_> {
         Ok(true)
     }
 
-    /// Waits until `chunk` may be sent.
-    fn append_step(&self, chunk: RawChunk) -> Result<Step, BackupError> {
-        (self.before_write)(chunk.entries.iter().map(|it| it.1.bytes() as usize).sum())?;
+    fn deadline_chunks(&self) -> Result<Option<DeadlineChunks>, BackupError> {
+        if self.collection.earliest_field_deadline().is_none() {
+            return Ok(None);
+        }
+        let (mut start, mut bytes) = (RawCursor::default(), 0);
+        let mut cursor = Some(start);
+        while let Some(from) = cursor {
+            let chunk;
+            (chunk, cursor) = self.chunk(from)?;
+            let chunk_bytes = bytes_of(&chunk);
+            if !chunk.without_field_deadlines().entries.is_empty() {
+                (start, bytes) = (from, 0);
+            }
+            bytes += chunk_bytes;
+        }
+        Ok(Some(DeadlineChunks { start, bytes, delay_ms: None }))
+    }
+
+    /// Waits until `chunk`, which starts at `from`, may be sent.
+    fn wait(
+        &self,
+        from: RawCursor,
+        chunk: &RawChunk,
+        deadlines: &mut Option<DeadlineChunks>,
+    ) -> Result<(), BackupError> {
+        match deadlines {
+            Some(DeadlineChunks { delay_ms: Some(_), .. }) => (self.before_write)(0),
+            Some(deadlines) if deadlines.start == from => {
+                (self.before_write)(deadlines.bytes)?;
+                deadlines.delay_ms = Some(self.collection.valid_delay((self.field_delay_ms)()));
+                Ok(())
+            }
+            _ => (self.before_write)(bytes_of(chunk)),
+        }
+    }
+
+    fn append_step(
+        &self,
+        chunk: RawChunk,
+        deadlines: Option<&DeadlineChunks>,
+    ) -> Result<Step, BackupError> {
+        let chunk = match deadlines.and_then(|it| it.delay_ms) {
+            None | Some(0) => chunk,
+            Some(delay_ms) => chunk
+                .delay_field_deadlines(delay_ms)
+                .ok_or_else(|| self.refused("a field has an invalid expiry time"))?,
+        };
         Ok(Step::collection(self.key.clone(), &Operation::Raw(RawOperation::Append(chunk))))
     }
 
@@ -200,4 +254,8 @@ impl CollectionUpload<'_> {
     fn refused(&self, cause: &str) -> BackupError {
         BackupError::refused(format!("cannot write {}: {cause}", self.name()))
     }
+}
+
+fn bytes_of(chunk: &RawChunk) -> usize {
+    chunk.entries.iter().map(|(_, entry)| entry.bytes() as usize).sum()
 }

@@ -28,7 +28,8 @@ use tandem_backup::remote::RedisServer;
 use tandem_backup::remote::clock::ServerClock;
 use tandem_backup::remote::info::InfoReport;
 use tandem_backup::text::counted;
-use tandem_backup::{BackupContext, BackupError, Stage};
+use tandem_backup::{BackupContext, BackupError, ClusterClock, Stage};
+use tandem_client::Session;
 use tandem_redis::follow::{
     FollowCheckpoint, FollowEnd, FollowOptions, FollowPhase, ShardPosition, StreamApplier,
     StreamPosition,
@@ -126,6 +127,8 @@ struct Follower<'a> {
     task: &'a FollowTask<'a>,
     source: Source,
     warnings: Arc<Warnings>,
+    session: Session,
+    clock: ClusterClock,
     runtime: Runtime,
     tasks: LocalSet,
 }
@@ -137,6 +140,8 @@ pub fn run(task: &FollowTask<'_>) -> Result<(), BackupError> {
         task,
         source: Source::new(task.server, task.context.timeout),
         warnings: Arc::new(Warnings::new(task.context.frontend)),
+        session: task.context.session(),
+        clock: ClusterClock::default(),
         runtime: runtime.map_err(|error| BackupError::local(format!("cannot start: {error}")))?,
         tasks: LocalSet::new(),
     };
@@ -186,6 +191,13 @@ impl From<io::Error> for Interruption {
 impl Follower<'_> {
     fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
         self.tasks.block_on(&self.runtime, work)
+    }
+
+    /// How far the cluster's TTL clock is ahead of this machine's wall clock.
+    async fn cluster_ahead_ms(&self) -> Result<i64, Interruption> {
+        let key = self.task.context.keyspace.functions_key();
+        self.clock.refresh(&self.session, &key).await.map_err(Interruption::Refused)?;
+        Ok(self.clock.ahead_ms())
     }
 
     fn follow(&mut self) -> Result<(), BackupError> {
@@ -328,10 +340,11 @@ impl Follower<'_> {
         drop(progress);
         check(&histories)?;
         links.monitor(&self.source);
+        let cluster_ahead_ms = self.block_on(self.cluster_ahead_ms())?;
         std::thread::scope(|scope| {
             let mut keys = 0;
             let mut is_first = true;
-            for batch in snapshot::parse(scope, import, context, files) {
+            for batch in snapshot::parse(scope, import, context, files, self.clock.clone()) {
                 let SnapshotBatch { parts, skipped } = batch.map_err(Interruption::Refused)?;
                 match links.check() {
                     // The snapshot may now be the only copy, so it is loaded completely.
@@ -345,6 +358,7 @@ impl Follower<'_> {
                 }
                 let applier = applier.as_mut().expect("it was just created");
                 if std::mem::take(&mut is_first) {
+                    applier.set_cluster_ahead_ms(cluster_ahead_ms);
                     self.block_on(applier.discard_positions(&positions))?;
                     self.block_on(applier.delete_all())?;
                 }
@@ -396,6 +410,7 @@ impl Follower<'_> {
         shards: &mut [ShardFollower],
         applier: &mut StreamApplier,
     ) -> Result<(), Interruption> {
+        applier.set_cluster_ahead_ms(self.cluster_ahead_ms().await?);
         links.check()?;
         let mut is_busy = false;
         let mut status = StreamStatus::default();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
 use tandem_backup::remote::info::InfoReport;
 use tandem_protocol::database::Database;
+use tandem_rdb::payload::with_delayed_fields;
 use tandem_redis::follow::{ReplicatedCommand, ReplicationStream};
 
 use crate::source::{ShardClient, StreamHead};
@@ -37,7 +38,7 @@ pub fn fetch(
             }))?;
             let asked_ms = wall_ms();
             for name in names {
-                let (args, head) = read_reply(connection, name, asked_ms)?;
+                let (args, head) = read_reply(connection, name, asked_ms, stream.field_delay_ms)?;
                 if head.replication_id != replication_id {
                     return Err(io::Error::other("the source has failed over"));
                 }
@@ -58,6 +59,7 @@ fn read_reply(
     connection: &mut RedisConnection,
     name: &Bytes,
     asked_ms: i64,
+    field_delay_ms: i64,
 ) -> io::Result<(Vec<Bytes>, StreamHead)> {
     (0..4).try_for_each(|_| connection.reply('+').map(drop))?;
     if connection.number('*')? != 3 {
@@ -70,7 +72,8 @@ fn read_reply(
     let args = match payload {
         Some(payload) => {
             let deadline = Bytes::from(deadline.to_string());
-            let command = ["RESTORE".into(), name.clone(), deadline, payload.into()];
+            let payload = with_delayed_fields(&payload, field_delay_ms).unwrap_or(payload.into());
+            let command = ["RESTORE".into(), name.clone(), deadline, payload];
             command.into_iter().chain(["REPLACE", "ABSTTL"].map(Bytes::from)).collect()
         }
         None => vec!["DEL".into(), name.clone()],

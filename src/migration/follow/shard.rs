@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tandem_backup::field_delay_ms;
 use tandem_os::clock;
 use tandem_protocol::database::Database;
 use tandem_protocol::time::Time;
@@ -67,6 +68,8 @@ impl ShardFollower {
 
     /// Applies one batch. Returns false if there was nothing to apply.
     pub async fn advance(&mut self, applier: &mut StreamApplier) -> Result<bool, Interruption> {
+        let source_ahead_ms = self.link.lock().clock.ahead_ms();
+        self.stream.field_delay_ms = field_delay_ms(source_ahead_ms, applier.cluster_ahead_ms());
         self.read_spool()?;
         if applier.positions()[self.index].replication_id != self.replication_id {
             // The new primary's history includes that of the former one, up to the spool's end.

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use tandem_backup::import::{
     ImportOptions, RdbContent, RdbEntry, RdbFile, ReplicatedItem, replicated_entries,
 };
-use tandem_backup::{BackupContext, BackupError, KeyFailure};
+use tandem_backup::{BackupContext, BackupError, ClusterClock, KeyFailure, field_delay_ms};
 use tandem_protocol::collections::raw::RawCursor;
 use tandem_redis::follow::{SnapshotContent, SnapshotPart, StreamApplier};
 
@@ -23,6 +23,7 @@ struct SnapshotSender {
     sender: mpsc::SyncSender<Result<SnapshotBatch, BackupError>>,
     batch: SnapshotBatch,
     bytes: usize,
+    cluster: ClusterClock,
 }
 
 /// `on_thread` is the scope in which the parser runs. It ends when the result is dropped.
@@ -31,10 +32,11 @@ pub fn parse<'scope>(
     import: &'scope ImportOptions,
     context: &'scope BackupContext,
     files: Vec<RdbFile>,
+    cluster: ClusterClock,
 ) -> SnapshotBatches {
     let (sender, batches) = mpsc::sync_channel(1);
     on_thread.spawn(move || {
-        let mut out = SnapshotSender { sender, batch: SnapshotBatch::default(), bytes: 0 };
+        let mut out = SnapshotSender { sender, batch: SnapshotBatch::default(), bytes: 0, cluster };
         let result = replicated_entries(import, context, files).and_then(|mut entries| {
             out.flush()?;
             entries.try_for_each(|entry| out.add(entry.map_err(BackupError::local)?))?;
@@ -61,7 +63,12 @@ impl SnapshotSender {
                 let content = SnapshotContent::Omitted;
                 return self.push(SnapshotPart { key, content, deadline_ms });
             }
-            RdbContent::Collection(collection) => collection,
+            RdbContent::Collection(collection, source) => {
+                let delay_ms = field_delay_ms(source.ahead_ms(), self.cluster.ahead_ms());
+                let delayed = collection.view().map(|view| view.with_delayed_fields(delay_ms));
+                let delayed = delayed.transpose().map_err(|error| error.of_key(&key))?;
+                delayed.flatten().unwrap_or(*collection)
+            }
         };
         let mut cursor = Some(RawCursor::default());
         while let Some((view, from)) = collection.view().zip(cursor) {

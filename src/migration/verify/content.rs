@@ -4,9 +4,12 @@
 //! counter of read entries, its consumers without pending entries, and the pending entries that
 //! were deleted from the stream.
 
+use std::collections::BTreeMap;
 use std::hash::Hash;
 
-use tandem_backup::{BackupError, CollectionView, Downloaded, download};
+use tandem_backup::{
+    BackupError, ClusterClock, CollectionView, Downloaded, FIELD_CLOCK_TOLERANCE_MS, download,
+};
 use tandem_client::{ErrorKind, Session};
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::types::Key;
@@ -23,6 +26,9 @@ const TTL_TOLERANCE_MS: i64 = 5_000;
 /// Only the difference between the clocks lets a key expire earlier in Tandem.
 const EARLY_EXPIRY_MS: i64 = 200;
 
+/// Redis limits the deadlines of fields, so those in the distant future count as equal.
+const DISTANT_DEADLINE_MS: i64 = (FIELD_DEADLINE_MAX / 2).cast_signed();
+
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyContent {
     Absent,
@@ -31,7 +37,8 @@ pub enum KeyContent {
     Unreadable(String),
 }
 
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+/// Its deadlines are times of this machine's clock.
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub struct KeySummary {
     kind: ValueKind,
     /// The bytes of a string, or the elements of a collection.
@@ -39,16 +46,22 @@ pub struct KeySummary {
     elements: u128,
     groups: u128,
     deadline_ms: Option<i64>,
+    /// The deadlines of the fields that have a TTL, by their shares of `elements`.
+    field_deadlines: BTreeMap<u128, i64>,
 }
 
 impl KeyContent {
-    /// From the reply to `DUMP`.
-    pub fn of_payload(payload: Option<&[u8]>, deadline_ms: Option<i64>) -> KeyContent {
+    /// From the reply to `DUMP` of a server whose clock is `ahead_ms` ahead of this machine's.
+    pub fn of_payload(
+        payload: Option<&[u8]>,
+        deadline_ms: Option<i64>,
+        ahead_ms: i64,
+    ) -> KeyContent {
         match payload.map(payload::decode) {
             None => KeyContent::Absent,
             Some(Ok(DecodedValue::String(value))) => KeyContent::of_string(&value, deadline_ms),
             Some(Ok(DecodedValue::Collection(it))) => {
-                KeyContent::of_collection(it.view(), deadline_ms)
+                KeyContent::of_collection(it.view(), deadline_ms, ahead_ms)
             }
             Some(Err(PayloadError::Unsupported(cause))) => KeyContent::Unreadable(cause),
             Some(Err(PayloadError::TooLarge)) => KeyContent::Unreadable("exceeds 1 GiB".to_owned()),
@@ -56,7 +69,11 @@ impl KeyContent {
         }
     }
 
-    pub async fn read(session: &Session, key: &Key) -> Result<KeyContent, BackupError> {
+    pub async fn read(
+        session: &Session,
+        clock: &ClusterClock,
+        key: &Key,
+    ) -> Result<KeyContent, BackupError> {
         let deadline =
             |ttl_ms: u128| crate::wall_ms().saturating_add(ttl_ms.try_into().unwrap_or(i64::MAX));
         match session.get_with_ttl(key.clone()).await {
@@ -69,10 +86,13 @@ impl KeyContent {
             Err(error) => return Err(error.into()),
         }
         Ok(match download(session, key).await? {
-            Downloaded::Collection(collection, version) => KeyContent::of_collection(
-                collection.view(),
-                version.ttl_ms.map(|it| deadline(it.into())),
-            ),
+            Downloaded::Collection(collection, version) => {
+                let deadline_ms = version.ttl_ms.map(|it| deadline(it.into()));
+                if collection.view().is_some_and(|it| it.earliest_field_deadline().is_some()) {
+                    clock.refresh(session, key).await?;
+                }
+                KeyContent::of_collection(collection.view(), deadline_ms, clock.ahead_ms())
+            }
             Downloaded::Absent => KeyContent::Absent,
             Downloaded::String(..) | Downloaded::Changed => {
                 KeyContent::Unreadable("is changing".to_owned())
@@ -84,9 +104,31 @@ impl KeyContent {
     pub fn has_contents_of(&self, other: &KeyContent) -> bool {
         match (self, other) {
             (KeyContent::Present(own), KeyContent::Present(other)) => {
-                KeySummary { deadline_ms: other.deadline_ms, ..*own } == *other
+                let contents = |key: &KeySummary| (key.kind, key.length, key.elements, key.groups);
+                contents(own) == contents(other)
             }
             _ => self == other,
+        }
+    }
+
+    /// A copy without the fields that expire before `limit_ms`, and that `other` has already lost.
+    fn without_expired_fields(&self, other: &KeyContent, limit_ms: i64) -> KeyContent {
+        let KeyContent::Present(mut key) = self.clone() else { return self.clone() };
+        let is_shared = |field: &u128| match other {
+            KeyContent::Present(other) => other.field_deadlines.contains_key(field),
+            _ => false,
+        };
+        key.field_deadlines.retain(|field, deadline_ms| {
+            let is_kept = *deadline_ms >= limit_ms || is_shared(field);
+            if !is_kept {
+                key.elements = key.elements.wrapping_sub(*field);
+                key.length -= 1;
+            }
+            is_kept
+        });
+        match key.kind {
+            ValueKind::Hash if key.length == 0 => KeyContent::Absent,
+            _ => KeyContent::Present(key),
         }
     }
 
@@ -95,7 +137,10 @@ impl KeyContent {
         use KeyContent::{Absent, Present, Unreadable};
         let expires_within =
             |key: &KeySummary, ms| key.deadline_ms.is_some_and(|at| at < now_ms + ms);
-        let (source, tandem) = match (self, tandem) {
+        let early_ms = EARLY_EXPIRY_MS + FIELD_CLOCK_TOLERANCE_MS;
+        let source = self.without_expired_fields(tandem, now_ms + early_ms);
+        let tandem = tandem.without_expired_fields(self, now_ms + TTL_TOLERANCE_MS);
+        let (source, tandem) = match (&source, &tandem) {
             (Unreadable(cause), _) => {
                 return Some(format!("cannot be compared: it {cause} on the source"));
             }
@@ -113,10 +158,12 @@ impl KeyContent {
             let [source, tandem] = [source, tandem].map(describe);
             Some(format!("has {what} {source} on the source, and {tandem} in Tandem"))
         };
-        let has_same_ttl = match (source.deadline_ms, tandem.deadline_ms) {
-            (Some(one), Some(other)) => one.abs_diff(other) <= TTL_TOLERANCE_MS.unsigned_abs(),
-            (one, other) => one == other,
-        };
+        let has_same_ttl = are_close(source.deadline_ms, tandem.deadline_ms);
+        let mut fields = source.field_deadlines.keys().chain(tandem.field_deadlines.keys());
+        let has_same_field_ttls = fields.all(|field| {
+            let [source, tandem] = [source, tandem].map(|key| key.field_deadlines.get(field));
+            are_close(source.copied(), tandem.copied())
+        });
         let ttl = |at: i64| format!("{} s", at.saturating_sub(now_ms) / 1_000);
         match () {
             () if source.kind != tandem.kind => both("the type", &|key| key.kind.name().to_owned()),
@@ -128,6 +175,7 @@ impl KeyContent {
             () if !has_same_ttl => {
                 both("the TTL", &|key| key.deadline_ms.map_or("none".to_owned(), ttl))
             }
+            () if !has_same_field_ttls => Some("has a field with another TTL".to_owned()),
             () => None,
         }
     }
@@ -138,29 +186,30 @@ impl KeyContent {
         let kind = ValueKind::String;
         let length = value.len() as u64;
         let elements = xxh3_128(value);
-        KeyContent::Present(KeySummary { kind, length, elements, groups: 0, deadline_ms })
+        KeyContent::Present(KeySummary { length, elements, ..KeySummary::empty(kind, deadline_ms) })
     }
 
     /// The digests are sums, so that only a list depends on the order of its elements.
-    fn of_collection(view: Option<CollectionView<'_>>, deadline_ms: Option<i64>) -> KeyContent {
+    fn of_collection(
+        view: Option<CollectionView<'_>>,
+        deadline_ms: Option<i64>,
+        ahead_ms: i64,
+    ) -> KeyContent {
         let Some(view) = view else { return KeyContent::Absent };
-        let mut key =
-            KeySummary { kind: view.kind, length: 0, elements: 0, groups: 0, deadline_ms };
+        let mut key = KeySummary::empty(view.kind, deadline_ms);
         let (mut group, mut consumer) = Default::default();
         let mut ids = Vec::new();
-        let expired_through = (crate::wall_ms() + EARLY_EXPIRY_MS).unsigned_abs();
         let listed = list_elements(&view, &mut |element| {
             let rank = if key.kind == ValueKind::List { key.length } else { 0 };
             let (digest, counts, hash) = match element {
                 Element::Item(item) => (&mut key.elements, 1, digest_of((rank, item))),
                 Element::Field(field, value) => (&mut key.elements, 1, digest_of((field, value))),
-                // A source keeps an expired field until it gets to it.
-                Element::ExpiringField(.., deadline) if deadline <= expired_through => {
-                    return Ok(());
-                }
                 Element::ExpiringField(field, value, deadline) => {
-                    let deadline = deadline.min(FIELD_DEADLINE_MAX);
-                    (&mut key.elements, 1, digest_of((field, value, deadline)))
+                    let hash = digest_of((field, value));
+                    let local =
+                        i64::try_from(deadline).unwrap_or(i64::MAX).saturating_sub(ahead_ms);
+                    key.field_deadlines.insert(hash, local.min(DISTANT_DEADLINE_MS));
+                    (&mut key.elements, 1, hash)
                 }
                 // Adding zero turns -0 into 0.
                 Element::Scored(member, score) => {
@@ -190,9 +239,22 @@ impl KeyContent {
         });
         match listed {
             Err(_) => KeyContent::Unreadable("is corrupt".to_owned()),
-            Ok(()) if key.kind == ValueKind::Hash && key.length == 0 => KeyContent::Absent,
             Ok(()) => KeyContent::Present(key),
         }
+    }
+}
+
+impl KeySummary {
+    fn empty(kind: ValueKind, deadline_ms: Option<i64>) -> KeySummary {
+        let field_deadlines = BTreeMap::new();
+        KeySummary { kind, length: 0, elements: 0, groups: 0, deadline_ms, field_deadlines }
+    }
+}
+
+fn are_close(one_ms: Option<i64>, other_ms: Option<i64>) -> bool {
+    match (one_ms, other_ms) {
+        (Some(one), Some(other)) => one.abs_diff(other) <= TTL_TOLERANCE_MS.unsigned_abs(),
+        (one, other) => one == other,
     }
 }
 
@@ -200,4 +262,49 @@ fn digest_of(value: impl Hash) -> u128 {
     let mut hasher = Xxh3Default::new();
     value.hash(&mut hasher);
     hasher.digest128()
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the TTL of a field is compared as that of a key is, whatever the clocks say.
+    //! Method: hashes with one such field, from two servers whose clocks are wrong.
+
+    use tandem_rdb::builder::CollectionBuilder;
+
+    use super::*;
+
+    const NOW_MS: i64 = 1_800_000_000_000;
+
+    /// The value and the TTL of the field, unless it is absent.
+    type Field = Option<(&'static str, Option<i64>)>;
+
+    fn hash(field: Field, ahead_ms: i64) -> KeyContent {
+        let mut builder = CollectionBuilder::new(ValueKind::Hash, usize::MAX);
+        builder.push(Element::Field("other".into(), "value".into())).expect("it is valid");
+        if let Some((value, ttl_ms)) = field {
+            let deadline_ms = ttl_ms.map(|ttl_ms| (NOW_MS + ahead_ms + ttl_ms).unsigned_abs());
+            let element = Element::field("field".into(), value.into(), deadline_ms);
+            builder.push(element).expect("it is valid");
+        }
+        KeyContent::of_collection(builder.finish().expect("it is valid").view(), None, ahead_ms)
+    }
+
+    #[test]
+    fn fields_have_the_tolerance_of_keys() {
+        let field = |ttl_ms| Some(("a", Some(ttl_ms)));
+        for (source, tandem, is_equal) in [
+            (field(60_000), field(64_000), true),
+            (field(60_000), field(66_000), false),
+            (field(60_000), Some(("b", Some(60_000))), false),
+            (field(60_000), Some(("a", None)), false),
+            (field(100), Some(("a", None)), false),
+            (field(60_000), None, false),
+            (field(-100), None, true),
+            (None, field(4_000), true),
+            (None, field(6_000), false),
+        ] {
+            let difference = hash(source, -900_000).difference(&hash(tandem, 300_000), NOW_MS);
+            assert_eq!(difference.is_none(), is_equal, "{source:?}, {tandem:?}: {difference:?}");
+        }
+    }
 }

@@ -11,8 +11,9 @@ use std::io;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tandem_backup::remote::RedisServer;
+use tandem_backup::remote::clock::ServerClock;
 use tandem_backup::remote::info::InfoReport;
-use tandem_backup::{BackupContext, BackupError, Progress, Stage};
+use tandem_backup::{BackupContext, BackupError, ClusterClock, Progress, Stage};
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_protocol::database::{Database, is_functions_key};
 use tandem_rdb::reader::describe_key;
@@ -56,6 +57,7 @@ struct KeyDifference {
 struct Verifier<'a> {
     context: &'a BackupContext,
     session: Session,
+    clock: ClusterClock,
     scope: FollowScope,
     shards: Vec<ShardClient>,
     /// The number of databases that the source has.
@@ -96,6 +98,7 @@ pub fn run(context: &BackupContext, server: &RedisServer) -> Result<Verification
             databases: shards[0].count_databases(context.keyspace, context.databases)?,
             context,
             session,
+            clock: ClusterClock::default(),
             scope: source.scope(context.keyspace),
             shards,
             is_followed: checkpoint.is_some_and(|found| !found.phase.has_ended()),
@@ -293,6 +296,7 @@ impl Verifier<'_> {
     fn differences(&mut self, keys: &[Bytes]) -> Result<Vec<KeyDifference>, VerifyError> {
         let mut found = Vec::new();
         let foreign = self.for_groups(keys, |client, keys, names| {
+            let ahead_ms = ServerClock::read(&mut client.connection)?.ahead_ms();
             for pipeline in client.dump_pipelines(names)? {
                 let connection = &mut client.connection;
                 let names = &names[pipeline.clone()];
@@ -304,7 +308,7 @@ impl Verifier<'_> {
                     let ttl_ms = connection.number(':')?;
                     let payload = connection.payload()?;
                     let deadline_ms = (ttl_ms >= 0).then(|| asked_ms.saturating_add(ttl_ms));
-                    let content = KeyContent::of_payload(payload.as_deref(), deadline_ms);
+                    let content = KeyContent::of_payload(payload.as_deref(), deadline_ms, ahead_ms);
                     found.push((key.clone(), content));
                 }
             }
@@ -314,7 +318,7 @@ impl Verifier<'_> {
         let key_bytes_max = self.context.limits.key_bytes_max as usize;
         let read = async |key: &Bytes| match key.len() > key_bytes_max {
             true => Ok(KeyContent::Absent),
-            false => KeyContent::read(&self.session, key).await,
+            false => KeyContent::read(&self.session, &self.clock, key).await,
         };
         let own = block_on(try_join_all(found.iter().map(|(key, _)| read(key))))?;
         let pairs = found.into_iter().zip(own);

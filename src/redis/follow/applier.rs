@@ -114,6 +114,17 @@ impl StreamApplier {
         self.writer.index.stale_keys()
     }
 
+    /// How far the cluster's TTL clock is ahead of this machine's wall clock. The expiry times of
+    /// the fields in snapshots and streams must refer to that clock.
+    pub fn set_cluster_ahead_ms(&mut self, ahead_ms: i64) {
+        self.writer.cluster_ahead_ms = ahead_ms;
+    }
+
+    #[must_use]
+    pub fn cluster_ahead_ms(&self) -> i64 {
+        self.writer.cluster_ahead_ms
+    }
+
     /// No command that is still to be applied has found a key that expires before this Unix time.
     pub fn forget_deadlines_before(&mut self, time_ms: i64) {
         self.writer.index.set_horizon(time_ms);

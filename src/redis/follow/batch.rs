@@ -89,6 +89,8 @@ pub struct BatchPlanner<'a> {
     pub index: &'a KeyIndex,
     pub scope: &'a FollowScope,
     pub now_ms: i64,
+    /// How far the clock of the fields' expiry times is ahead of `now_ms`.
+    pub cluster_ahead_ms: i64,
     /// A key that expires within this time is treated as expired.
     pub margin_ms: i64,
     pub batch: FollowBatch,

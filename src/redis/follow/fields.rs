@@ -33,10 +33,20 @@ impl BatchPlanner<'_> {
         self.deadline_of(key, None).is_some()
     }
 
+    /// Converts a time of the cluster's clock to this machine's, to which the index refers.
+    fn local_time(&self, time_ms: u64) -> i64 {
+        i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(self.cluster_ahead_ms)
+    }
+
+    /// The deadlines refer to the cluster's clock.
     pub fn track_fields(&mut self, key: &[u8], deadlines: impl IntoIterator<Item = (Bytes, u64)>) {
+        let local = deadlines.into_iter().map(|(field, at)| (field, self.local_time(at)));
+        self.track_local_deadlines(key, local.collect());
+    }
+
+    fn track_local_deadlines(&mut self, key: &[u8], deadlines: Vec<(Bytes, i64)>) {
         let mut latest = None;
         for (field, deadline_ms) in deadlines {
-            let deadline_ms = i64::try_from(deadline_ms).unwrap_or(i64::MAX);
             self.set_state(
                 KeyHash::of(key).of_field(Some(&field)),
                 TrackedState::Expires(deadline_ms),
@@ -105,17 +115,17 @@ impl BatchPlanner<'_> {
             _ => return,
         };
         let new = match change {
-            FieldTtlChange::At(deadline_ms) => deadline_ms,
-            FieldTtlChange::After(ttl_ms) => self.now_ms.unsigned_abs().saturating_add(ttl_ms),
+            FieldTtlChange::At(deadline_ms) => self.local_time(deadline_ms),
+            FieldTtlChange::After(ttl_ms) => self.now_ms.saturating_add_unsigned(ttl_ms),
             FieldTtlChange::Keep | FieldTtlChange::Remove => return,
         };
-        self.note_may_empty(key, i64::try_from(new).unwrap_or(i64::MAX));
+        self.note_may_empty(key, new);
         // A condition need not have held for every field.
         let deadlines = Vec::from_iter(fields.into_iter().map(|field| {
-            let old = self.deadline_of(key, Some(&field)).map_or(new, i64::unsigned_abs);
+            let old = self.deadline_of(key, Some(&field)).unwrap_or(new);
             (field, if condition == FieldTtlCondition::default() { new } else { new.min(old) })
         }));
-        self.track_fields(key, deadlines);
+        self.track_local_deadlines(key, deadlines);
     }
 
     fn note_may_empty(&mut self, key: &Bytes, from_ms: i64) {

@@ -3,16 +3,22 @@
 //! A server replicates only the commands that have changed its data, so their conditions have held.
 
 use bytes::Bytes;
+use tandem_rdb::payload::with_delayed_fields;
 
-use crate::commands::is_keyword;
+use crate::commands::{choice, is_keyword};
 use crate::resp::number::integer;
 use crate::resp::parser::Args;
 
 /// Returns none for a command that changes no data. Redis 6.2 replicates relative TTLs, which count
 /// from `received_ms`, as on its own replicas. Expiry times of keys are converted to this
-/// machine's clock.
-pub fn rewrite(args: Args, received_ms: i64, source_ahead_ms: i64) -> Option<Args> {
-    let mut name = [0; 9];
+/// machine's clock, and those of fields to the cluster's, by `field_delay_ms`.
+pub fn rewrite(
+    args: Args,
+    received_ms: i64,
+    source_ahead_ms: i64,
+    field_delay_ms: i64,
+) -> Option<Args> {
+    let mut name = [0; 10];
     let Some(name) = name.get_mut(..args[0].len()) else { return Some(args) };
     name.copy_from_slice(&args[0]);
     name.make_ascii_lowercase();
@@ -53,7 +59,7 @@ pub fn rewrite(args: Args, received_ms: i64, source_ahead_ms: i64) -> Option<Arg
                     word("RESTORE"),
                     key.clone(),
                     at,
-                    payload.clone(),
+                    with_delayed_fields(payload, field_delay_ms).unwrap_or_else(|| payload.clone()),
                     word("REPLACE"),
                     word("ABSTTL"),
                 ]
@@ -72,7 +78,34 @@ pub fn rewrite(args: Args, received_ms: i64, source_ahead_ms: i64) -> Option<Arg
         (b"xadd" | b"xtrim", [_, _, ..]) => Some(exact_trim(&args)),
         _ => None,
     };
-    Some(rewritten.map_or(args, Args::from))
+    let args = rewritten.map_or(args, Args::from);
+    Some(delay_field_deadline(name, &args, field_delay_ms).map_or(args, Args::from))
+}
+
+/// Returns none unless the command has an expiry time of fields, which must change.
+fn delay_field_deadline(name: &[u8], args: &[Bytes], delay_ms: i64) -> Option<Vec<Bytes>> {
+    let (index, unit) = match name {
+        _ if delay_ms == 0 => return None,
+        b"hpexpireat" => (2, 1),
+        b"hexpireat" => (2, 1_000),
+        b"hsetex" | b"hgetex" => {
+            let options = args.iter().enumerate().skip(2);
+            let mut options = options.take_while(|(_, arg)| !is_keyword(arg, "fields"));
+            options.find_map(|(index, arg)| {
+                Some((index + 1, choice(arg, &[("pxat", 1), ("exat", 1_000)])?))
+            })?
+        }
+        _ => return None,
+    };
+    let at = integer(args.get(index)?)?.checked_mul(unit)?.saturating_add(delay_ms).max(1);
+    let mut delayed = args.to_vec();
+    delayed[index] = at.to_string().into();
+    if index == 2 {
+        delayed[0] = word("HPEXPIREAT");
+    } else {
+        delayed[index - 1] = word("PXAT");
+    }
+    Some(delayed)
 }
 
 fn word(text: &'static str) -> Bytes {
@@ -127,6 +160,7 @@ fn exact_trim(args: &[Bytes]) -> Vec<Bytes> {
 mod tests {
     //! Goal: each form that a server replicates becomes a command with the same effect.
     //! Method: a table of commands, received at time 5,000 from a source that is 3 ms ahead.
+    //! The cluster is 20 ms ahead of the source.
 
     use super::*;
 
@@ -148,12 +182,16 @@ mod tests {
             ("RESTORE k 2 data", "RESTORE k 5002 data REPLACE ABSTTL"),
             ("RESTORE k 0 data", "RESTORE k 0 data REPLACE ABSTTL"),
             ("HSETEX k FXX KEEPTTL FIELDS 1 nx 1.5", "HSETEX k KEEPTTL FIELDS 1 nx 1.5"),
-            ("HSETEX k PXAT 9 FIELDS 1 f v", "HSETEX k PXAT 9 FIELDS 1 f v"),
+            ("HSETEX k PXAT 9 FIELDS 1 f v", "HSETEX k PXAT 29 FIELDS 1 f v"),
+            ("HSETEX k FIELDS 1 pxat 9", "HSETEX k FIELDS 1 pxat 9"),
+            ("HGETEX pxat EXAT 9 FIELDS 1 f", "HGETEX pxat PXAT 9020 FIELDS 1 f"),
+            ("HPEXPIREAT k 9 FIELDS 1 f", "HPEXPIREAT k 29 FIELDS 1 f"),
+            ("HEXPIREAT k 9 GT FIELDS 1 f", "HPEXPIREAT k 9020 GT FIELDS 1 f"),
             ("XADD k MAXLEN = 5 LIMIT 9 1-0 limit 2", "XADD k MAXLEN = 5 1-0 limit 2"),
             ("XTRIM k KEEPREF MINID 3", "XTRIM k MINID 3"),
             ("XTRIM k MAXLEN", "XTRIM k MAXLEN"),
         ] {
-            let args = rewrite(replicated.split(' ').map(word).collect(), 5_000, 3);
+            let args = rewrite(replicated.split(' ').map(word).collect(), 5_000, 3, 20);
             let words = args.iter().flat_map(|args| args.iter());
             let words = Vec::from_iter(words.map(|word| String::from_utf8_lossy(word)));
             assert_eq!(words.join(" "), expected);

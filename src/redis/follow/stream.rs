@@ -53,6 +53,8 @@ pub struct ReplicationStream {
     received_ms: i64,
     /// How far the source's wall clock is ahead of this machine's. `feed` converts expiry times.
     pub source_ahead_ms: i64,
+    /// The delay that converts the expiry times of hash fields to the cluster's clock.
+    pub field_delay_ms: i64,
 }
 
 impl ReplicatedCommand {
@@ -110,6 +112,7 @@ impl ReplicationStream {
             units: VecDeque::new(),
             received_ms: 0,
             source_ahead_ms: 0,
+            field_delay_ms: 0,
         }
     }
 
@@ -175,7 +178,9 @@ impl ReplicationStream {
         } else if is("exec") {
             // A restart within a block that a flush has divided finds no `MULTI`.
             commands = self.block.take().unwrap_or_default().0;
-        } else if let Some(args) = rewrite(args, self.received_ms, self.source_ahead_ms) {
+        } else if let Some(args) =
+            rewrite(args, self.received_ms, self.source_ahead_ms, self.field_delay_ms)
+        {
             let command = ReplicatedCommand { database: self.position.database, args };
             match &mut self.block {
                 // A flush takes many transactions, so it is a unit of its own.

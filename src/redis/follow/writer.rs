@@ -95,6 +95,7 @@ pub struct CheckpointWriter {
     pub checkpoint: FollowCheckpoint,
     pub index: KeyIndex,
     pub limit: BatchLimit,
+    pub cluster_ahead_ms: i64,
     /// Set by a timeout, until a commit is fast again. Recovery aborts a slow two-phase commit
     /// whatever its timeout, unless it is staged (rules 39 and 61).
     stages_batches: bool,
@@ -145,6 +146,7 @@ impl CheckpointWriter {
             checkpoint,
             index: KeyIndex::default(),
             limit: BatchLimit::default(),
+            cluster_ahead_ms: 0,
             stages_batches: false,
             margin_ms: 0,
         };
@@ -168,6 +170,7 @@ impl CheckpointWriter {
                 index: &self.index,
                 scope: &self.options.scope,
                 now_ms: wall_ms(),
+                cluster_ahead_ms: self.cluster_ahead_ms,
                 margin_ms: self.margin_ms,
                 batch: FollowBatch::default(),
             };

@@ -11,6 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tandem::client::Session;
 use tandem_local::ClusterSpec;
+use tandem_protocol::placement::key_set;
+use tandem_protocol::types::KeySet;
 
 use super::full_backups::{assert_fails, done, run};
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, path_text, served, wait};
@@ -43,6 +45,29 @@ fn back_up(cluster: &TestCluster) -> String {
     let directory = path_text(&cluster.directory().join("backup")).to_owned();
     done(cluster, &["admin", "backup", &directory]);
     directory
+}
+
+#[test]
+fn one_key_set_is_restored_without_changing_the_others() {
+    let (cluster, session) = start(&[]);
+    let names = Vec::from_iter((0..32).map(|number| format!("key{number}")));
+    let of_set = |set| {
+        let keys = names.iter().filter(|name| key_set(name.as_bytes(), 2) == KeySet(set));
+        Vec::from_iter(keys.map(String::as_str).take(2))
+    };
+    let keys = [of_set(0), of_set(1)].concat();
+    put(&session, &keys, "old");
+    let backup = back_up(&cluster);
+    put(&session, &keys, "new");
+    for key in [keys[0], keys[2]] {
+        served(session.delete(key.to_owned()));
+    }
+    assert_fails(&cluster, &["admin", "restore", &backup], 5, "--key-sets");
+    assert_fails(&cluster, &["admin", "restore", &backup, "--key-sets", "1,2"], 2, "no key set 2");
+    done(&cluster, &["admin", "restore", &backup, "--key-sets", "1"]);
+    assert_eq!(values(&session, &keys), "- new old new");
+    done(&cluster, &["admin", "restore", &backup, "--key-sets", "1", "--over"]);
+    assert_eq!(values(&session, &keys), "- new old old");
 }
 
 #[test]

@@ -10,6 +10,7 @@ use tandem_protocol::text;
 use super::super::item::{ImportCollection, ImportItem, ImportItemQueue, describe};
 use super::objects::JsonObject;
 use super::plain;
+use crate::remote::clock::ServerClock;
 use crate::transfer::builder::CollectionBuilder;
 use crate::transfer::json::decode;
 
@@ -100,7 +101,8 @@ impl CollectionLineParser {
         if content.view().is_none() {
             return Err(format!("has an empty {kind}, which cannot be stored"));
         }
-        let collection = ImportCollection { key, content, ttl: open.ttl };
+        let field_clock = Some(ServerClock::default());
+        let collection = ImportCollection { key, content, ttl: open.ttl, field_clock };
         out.push(ImportItem::Collection(Box::new(collection)));
         Ok(())
     }

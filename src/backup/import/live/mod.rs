@@ -13,7 +13,6 @@ use std::time::Duration;
 use super::rdb::RdbFile;
 use crate::Progress;
 use crate::context::Metered;
-use crate::remote::clock::ServerClock;
 use crate::remote::connection::RedisConnection;
 use crate::remote::info::{self, RedisInfo, RedisRole};
 use crate::remote::slots::HashSlots;
@@ -85,14 +84,13 @@ fn copy_server(
 ) -> io::Result<RdbFile> {
     let file = tempfile::tempfile().map_err(|error| temporary_file_error(&error))?;
     let mut out = BufWriter::new(Metered(TemporaryFile(&file), progress.clone()));
-    let clock = match source.method {
+    match source.method {
         LiveCopyMethod::Replication => {
             // A replica that hides the state of its link still refuses `SYNC` without a primary.
             if info.replication != RedisRole::Unknown {
                 info.require_current()?;
             }
             replicate(&mut server, &mut out)?;
-            info.clock
         }
         LiveCopyMethod::Scan => {
             info.require_current()?;
@@ -103,15 +101,13 @@ fn copy_server(
                      database to the URL, such as /0",
                 )
             })?;
-            scan::copy(&mut server, &databases, slots, &mut out)?;
+            scan::copy(&mut server, &databases, slots, info.clock, &mut out)?;
             RedisInfo::read(&mut server)?.require_current()?;
-            // A scan gets TTLs, and computes the expiry times on this machine.
-            ServerClock::default()
         }
-    };
+    }
     out.flush()?;
     drop(out);
-    Ok(RdbFile { file, slots: slots.cloned(), clock })
+    Ok(RdbFile { file, slots: slots.cloned(), clock: info.clock })
 }
 
 fn replicate(server: &mut RedisConnection, out: &mut impl Write) -> io::Result<()> {

@@ -11,6 +11,7 @@ use crate::import::rdb::{
     AUX_UNKNOWN_TYPE, OPCODE_AUX, OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT, is_known_type,
 };
 use crate::now_ms;
+use crate::remote::clock::ServerClock;
 use crate::remote::connection::{RedisConnection, closed, unexpected_reply};
 use crate::remote::slots::HashSlots;
 
@@ -20,10 +21,12 @@ const FOOTER_BYTES: usize = 10;
 /// The keys whose requests are in flight together.
 const PIPELINE_KEYS_MAX: usize = 64;
 
+/// The expiry times of keys refer to the server's `clock`, as those of fields do in a `DUMP`.
 pub fn copy(
     server: &mut RedisConnection,
     databases: &[u64],
     slots: Option<&HashSlots>,
+    clock: ServerClock,
     out: &mut (impl Write + Seek),
 ) -> io::Result<()> {
     out.write_all(b"REDIS0009")?;
@@ -36,7 +39,7 @@ pub fn copy(
         }
         out.write_all(&[OPCODE_SELECT])?;
         write_length(out, database)?;
-        version = version.max(copy_database(server, slots, out)?);
+        version = version.max(copy_database(server, slots, clock, out)?);
     }
     // A checksum of zero is not verified.
     out.write_all(&[OPCODE_END, 0, 0, 0, 0, 0, 0, 0, 0])?;
@@ -51,6 +54,7 @@ pub fn copy(
 fn copy_database(
     server: &mut RedisConnection,
     slots: Option<&HashSlots>,
+    clock: ServerClock,
     out: &mut impl Write,
 ) -> io::Result<u16> {
     let (mut cursor, mut version) = (b"0".to_vec(), 0);
@@ -65,7 +69,7 @@ fn copy_database(
                 server.send(&[b"DUMP", key])?;
             }
             for key in keys {
-                version = version.max(copy_key(server, key, out)?.unwrap_or(0));
+                version = version.max(copy_key(server, key, clock, out)?.unwrap_or(0));
             }
         }
         if cursor == b"0" {
@@ -78,6 +82,7 @@ fn copy_database(
 fn copy_key(
     server: &mut RedisConnection,
     key: &[u8],
+    clock: ServerClock,
     out: &mut impl Write,
 ) -> io::Result<Option<u16>> {
     let ttl_ms = server.number(':')?;
@@ -96,8 +101,9 @@ fn copy_key(
     // -1 is no TTL. After -2 the key was created between the two replies, and its TTL is unknown.
     if ttl_ms != -1 {
         out.write_all(&[OPCODE_EXPIRY_MS])?;
+        let server_ms = now_ms().saturating_add_signed(clock.ahead_ms());
         // The format's times are signed.
-        let deadline = now_ms().saturating_add_signed(ttl_ms).min(i64::MAX.unsigned_abs());
+        let deadline = server_ms.saturating_add_signed(ttl_ms).min(i64::MAX.unsigned_abs());
         out.write_all(&deadline.to_le_bytes())?;
     }
     out.write_all(&number)?;

@@ -161,7 +161,13 @@ impl<R: Read> RdbItemReader<R> {
             // Redis also ignores an empty collection, which some old versions saved.
             (.., Ok(content)) if content.view().is_none() => return Ok(()),
             (Ok(key), None, Ok(content)) => {
-                ImportItem::Collection(Box::new(ImportCollection { key, content, ttl }))
+                let field_clock = Some(clock);
+                ImportItem::Collection(Box::new(ImportCollection {
+                    key,
+                    content,
+                    ttl,
+                    field_clock,
+                }))
             }
         });
         Ok(())

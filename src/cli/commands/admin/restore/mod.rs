@@ -11,7 +11,7 @@ use tandem_backup::restore::{Restore, RestoreOptions, RestoreTime};
 use tandem_protocol::database::DatabaseNumber;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::settings::Namespace;
-use tandem_protocol::types::Key;
+use tandem_protocol::types::{Key, KeySet};
 use tandem_server::{Exit, print_stderr};
 
 use super::raise;
@@ -55,6 +55,11 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     #[arg(conflicts_with_all = ["over", "over_ttl", "prefixes", "database"])]
     omitted_by: Option<PathBuf>,
+    /// Restore only keys of these key sets of the cluster, such as 3,5 after they were lost.
+    /// Existing keys are kept, unless --over is given [default: all key sets]
+    #[arg(long, value_name = "N,...", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["replace", "omitted_by"])]
+    key_sets: Vec<u16>,
     /// Overwrite existing keys, except keys with a TTL or a lease, which may be held locks.
     /// Without this option, the cluster or each --prefix must be empty.
     #[arg(long)]
@@ -93,6 +98,9 @@ Recovering a deleted prefix from an archive:
 Returning one namespace to an earlier time:
   tandem admin restore ./archive --namespace shop --at 1m --replace
 
+Refilling lost key sets, without changing the others:
+  tandem admin restore ./monday --key-sets 3,5
+
 Recovering keys that were damaged on every replica:
   tandem admin backup ./damaged
   tandem admin scrub --discard-damaged --accept-loss
@@ -125,6 +133,7 @@ impl CliCommand for Args {
         }
         let (from_namespace, replaces) =
             (self.from_namespace.or(globals.namespace.clone()), self.replace);
+        let key_sets = self.key_sets.into_iter().map(KeySet).collect();
         let time = RestoreTime { at: self.at, by_timestamp: self.by_timestamp };
         let Args {
             directory, prefixes, database, omitted_by, over, over_ttl, dry_run, rate, ..
@@ -148,6 +157,7 @@ impl CliCommand for Args {
             from_namespace,
             replaces,
             omitted_by,
+            key_sets,
             over,
             over_ttl,
             dry_run,

@@ -71,6 +71,10 @@ pub(super) fn print(
             output::line(format_args!("  {name}: {keys}, {}", counted(bytes, "byte")))?;
         }
     }
+    if !restore.key_sets.is_empty() {
+        // The keys that have survived need no remedy.
+        summary.skipped_keys.retain(|(_, reason)| *reason != SkipReason::Exists);
+    }
     list_skipped(&summary.skipped_keys);
     Ok(())
 }
@@ -113,7 +117,7 @@ pub(super) fn incomplete(
     let instead = |at| format!(", and with --at {at} instead of any other time");
     let at = restore.selected_by().map(instead).unwrap_or_default();
     let over = match options {
-        RestoreOptions { omitted_by: Some(_), .. } | RestoreOptions { replaces: true, .. } => "",
+        _ if options.keeps_existing() || options.replaces => "",
         RestoreOptions { over_ttl: true, .. } => " with --over-ttl",
         RestoreOptions { .. } => " with --over",
     };

@@ -39,9 +39,9 @@ impl SavedKeys {
     /// Deletes the keys of `target`, and then writes the saved keys concurrently.
     pub async fn replace(&self, session: &Session, target: Keyspace) -> Option<()> {
         let prefix = Key::copy_from_slice(target.prefix());
-        let deleted = delete_keys(session, &prefix, false).await.ok()?;
+        let found = delete_keys(session, &prefix, false).await.ok()?;
         let policy = ConflictPolicy {
-            expects_keys: deleted > 0,
+            expects_keys: found.deleted + found.kept > 0,
             over: true,
             over_ttl: true,
             ..ConflictPolicy::default()
@@ -109,6 +109,7 @@ async fn write(
                 key: &key,
                 collection: &collection.view()?,
                 ttl_ms: &|| None,
+                field_delay_ms: &|| 0,
                 before_write: &|_| Ok(()),
             };
             upload.run(Only::Absent).await.map_err(UploadError::into_cause).ok()?.then_some(())
