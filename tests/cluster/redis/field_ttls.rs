@@ -2,10 +2,11 @@
 //! Method: TTLs of a millisecond and of an hour, so that no reply depends on timing.
 
 use std::fs;
+use std::net::TcpStream;
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
 use tandem::client::block_on;
-use tandem_local::{ADMIN, ClusterSpec, Role};
+use tandem_local::{ADMIN, ClusterSpec, Role, ports};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, SettingsRequest};
 
 use super::namespaces::{assert_closed, create, log_in};
@@ -126,7 +127,7 @@ fn a_restore_gives_fields_their_remaining_ttls() {
 
 #[test]
 fn a_wrong_clock_of_the_command_line_changes_no_ttl_of_a_field() {
-    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    let (cluster, sidecar, mut redis) = start_connected(1, &[]);
     let [shift, lines, backup] =
         ["shift", "lines", "backup"].map(|it| cluster.directory().join(it));
     let library = preload::library(cluster.directory(), "clock");
@@ -148,6 +149,70 @@ fn a_wrong_clock_of_the_command_line_changes_no_ttl_of_a_field() {
         run(load);
         assert_eq!(lasts_an_hour(&mut redis, "user"), [true, false], "{load:?}");
     }
+
+    // This sidecar is a Redis server whose clock is right.
+    let address = format!("127.0.0.1:{}", ports::consecutive(1).expect("a free port"));
+    let process = cluster.client("app").args(["--resp", &address]).spawn().expect("it starts");
+    let _server = tandem_local::Sidecar { process, socket: Default::default() };
+    wait::until("the sidecar", TIMEOUT, || {
+        TcpStream::connect(&address).map_err(|error| error.to_string())
+    });
+    let (url, password) = (format!("redis://{address}"), create(&cluster, "shop"));
+    let mut copy = log_in(&sidecar, &password);
+    let target = format!("redis://:{password}@{address}");
+    run(&["export", "--backup", path_text(&backup), "--to", &target]);
+    assert_eq!(lasts_an_hour(&mut copy, "user"), [true, false]);
+    for method in [&[][..], &["--scan"]] {
+        copy.ask_line("DEL user");
+        run(&[&["--namespace", "shop", "import", &url], method].concat());
+        assert_eq!(lasts_an_hour(&mut copy, "user"), [true, false], "{method:?}");
+    }
+
+    // An RDB file has the times of the machine that writes it.
+    run(&["export", "--rdb", path_text(&lines), "--rdb-version", "12"]);
+    redis.ask_line("DEL user");
+    run(&["import", path_text(&lines)]);
+    assert_eq!(lasts_an_hour(&mut redis, "user"), [true, false]);
+}
+
+#[test]
+fn replace_deletes_hashes_whose_last_expiring_fields_expire_meanwhile() {
+    let (cluster, sidecar) = start_with_spec(&one_server(2), &["--timeout", "60s"]);
+    let mut redis = log_in(&sidecar, &create(&cluster, "shop"));
+    redis.ask_line("SET saved 1");
+    let backup = cluster.directory().join("backup");
+    cluster.run_ok(ADMIN, &["admin", "backup", path_text(&backup)]);
+    // One field expires in each millisecond of three seconds.
+    for command in ["HSET KEY a 1 b 2", "HPEXPIRE KEY KEY FIELDS 1 a"] {
+        let lines = Vec::from_iter((1..=3_000).map(|key| command.replace("KEY", &key.to_string())));
+        for lines in lines.chunks(500) {
+            redis.pipeline(&Vec::from_iter(lines.iter().map(String::as_str)));
+        }
+    }
+    let restore = ["--namespace", "shop", "admin", "restore", path_text(&backup), "--replace"];
+    let output = cluster.run_ok(ADMIN, &restore);
+    assert!(output.contains("deleted first: 3001 keys"), "{output}");
+    assert_eq!(redis.ask_line("DBSIZE"), Integer(1));
+}
+
+#[test]
+fn a_rate_limit_shortens_no_ttl_of_a_field() {
+    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    // The hash needs several writes, which take eight seconds.
+    let value = "x".repeat(100_000);
+    for field in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        redis.ask(&["HSET", "user", field, &value]);
+    }
+    redis.ask_line("HEXPIRE user 3600 FIELDS 1 a");
+    let backup = cluster.directory().join("backup");
+    cluster.run_ok(ADMIN, &["admin", "backup", path_text(&backup)]);
+    let number = |redis: &mut Redis, line: &str| match redis.ask_line(line) {
+        Array(numbers) if let [Integer(number)] = numbers[..] => number,
+        other => panic!("{other:?}"),
+    };
+    let saved = number(&mut redis, "HPEXPIRETIME user FIELDS 1 a");
+    cluster.run_ok(ADMIN, &["admin", "restore", path_text(&backup), "--over", "--rate", "100000"]);
+    assert!(number(&mut redis, "HPEXPIRETIME user FIELDS 1 a") >= saved + 7_000);
 }
 
 #[test]
