@@ -8,7 +8,7 @@ pub const SILENT_REMEDY: &str =
     "Start the sidecars. If they are running, check that they reach the active metaserver.";
 
 /// Silent sidecars are forgotten after a minute, and only this sentence remains.
-pub const NO_SIDECAR: &str = "No Redis sidecar is running.";
+pub const NO_SIDECAR: &str = "No Redis sidecar is reporting.";
 
 /// A sentence names this many hosts.
 const HOSTS_MAX: usize = 5;

@@ -287,7 +287,7 @@ fn a_sidecar_whose_commands_fail_is_critical() {
 fn missing_sidecars_are_reported() {
     let mut overview = three_hosts();
     add_namespace(&mut overview, NamespaceOptions::default());
-    assert_eq!(examine(&overview).0.reassurance.as_deref(), Some("No Redis sidecar is running."));
+    assert_eq!(examine(&overview).0.reassurance.as_deref(), Some("No Redis sidecar is reporting."));
     cause(&mut overview, ProblemKind::SidecarsSilent, true);
     assert_eq!(examine(&overview).0.health, Some(Critical));
     cause(&mut overview, ProblemKind::SidecarsSilent, false);

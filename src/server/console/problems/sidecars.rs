@@ -11,7 +11,7 @@ pub fn find(overview: &Overview, hosts: &[DownHost]) -> Option<Problem> {
     let (kind, id) = (ProblemKind::SidecarsSilent, "sidecars");
     if overview.sidecars.iter().all(|it| it.is_silent) {
         let summary = describe_silent(overview.sidecars.iter())?;
-        let summary = format!("{summary} No other sidecar is running.");
+        let summary = format!("{summary} No other sidecar is reporting.");
         return Some(Problem::critical(kind, id, summary, SILENT_REMEDY));
     }
     let is_alone = |sidecar: &&SidecarStatus| {
