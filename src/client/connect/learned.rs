@@ -1,14 +1,17 @@
-//! What a client learns from the active metaserver: the other metaservers, and the size limits
+//! What a client learns from the cluster: the other metaservers, the servers, and the size limits
 //! (rule 82).
 //!
 //! All clients of one `ClientBuilder` share it, so one of them asks for all threads of a sidecar.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use tandem_config::Address;
 use tandem_os::clock;
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::time::{Span, Time, backoff};
+use tandem_protocol::types::ServerId;
+use tandem_protocol::view::View;
 use tandem_protocol::wire::Limits;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -50,6 +53,8 @@ pub(crate) struct LearnedCluster(watch::Sender<LearnedState>);
 #[derive(Debug, Default)]
 struct LearnedState {
     metaservers: Vec<Address>,
+    /// The first worker of each server in the view that any client has received last.
+    servers: Vec<(ServerId, SocketAddr)>,
     /// The limits in the client's `cluster.toml`, if it has one.
     configured: Option<ClusterLimits>,
     reported: Option<ClusterLimits>,
@@ -72,6 +77,23 @@ impl LearnedCluster {
             }
         }
         configured
+    }
+
+    /// Where a new client gets its first view while no metaserver is active.
+    pub(crate) fn servers(&self) -> Vec<(ServerId, SocketAddr)> {
+        self.0.borrow().servers.clone()
+    }
+
+    pub(crate) fn on_view(&self, view: &View) {
+        let servers = view.servers.iter().filter_map(|it| Some((it.id, *it.workers.first()?)));
+        let servers = Vec::from_iter(servers);
+        if !servers.is_empty() {
+            // Only new clients read the servers, so nobody is woken.
+            self.0.send_if_modified(|state| {
+                state.servers = servers;
+                false
+            });
+        }
     }
 
     pub(crate) fn limits(&self) -> Option<ClusterLimits> {

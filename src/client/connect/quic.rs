@@ -120,6 +120,7 @@ impl QuicTransport {
         let sockets = Rc::new(LocalEndpoints::new(credentials, options));
         let links = OpenLinks::default();
         let unanswered = OldestUnansweredByLink::default();
+        events.known_servers.replace(quic.learned.servers());
         QuicTransport {
             options: Rc::new(quic),
             sockets,
@@ -507,6 +508,9 @@ impl FrameHandler for ResponseHandler {
             Kind::ClusterAnswer => {
                 let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
                 self.unanswered.borrow_mut().remove(&link);
+                if let ClusterAnswer::View(view) = &answer {
+                    self.learned.on_view(view);
+                }
                 self.events.answer(link, id, answer);
             }
             Kind::Hello

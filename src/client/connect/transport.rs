@@ -120,6 +120,8 @@ pub struct Events {
     /// The metaserver's certificate on a new connection, until the event loop takes it.
     pub(crate) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
     size_limits: Rc<Cell<Option<ClusterLimits>>>,
+    /// The servers that other clients of the same builder know, until the event loop starts.
+    pub(crate) known_servers: Rc<RefCell<Vec<(ServerId, SocketAddr)>>>,
     /// The cluster of the client's first view.
     pub(crate) cluster: Rc<Cell<Option<ClusterId>>>,
     /// The transport feeds these two, and the event loop reads them.

@@ -135,6 +135,12 @@ impl ViewDiscovery {
         }
     }
 
+    /// Adds an endpoint before the first search, which still starts at a configured endpoint.
+    pub(crate) fn add_fallback(&mut self, endpoint: Endpoint) {
+        self.cursor %= self.configured;
+        self.add_endpoint(endpoint);
+    }
+
     /// A session needs a newer view. It repeats this request while its call waits.
     pub(crate) fn request(&mut self, now: Time, overload: OverloadState) {
         if now.since(self.demand.last) > POLICY.demand_gap + overload.timeouts().link.scaled(2, 1) {

@@ -193,6 +193,9 @@ impl<T: Transport> EventLoop<T> {
         events: &Events,
         now: fn() -> Time,
     ) {
+        for (id, address) in events.known_servers.take() {
+            self.discovery.add_fallback(Endpoint::server(&self.cluster, id, address));
+        }
         let mut posted = Vec::new();
         let mut reported = Vec::new();
         let mut commands = VecDeque::new();

@@ -185,6 +185,16 @@ fn applications_log_in_while_the_metaserver_is_down() {
 }
 
 #[test]
+fn the_first_login_at_a_sidecar_needs_no_metaserver() {
+    let (mut cluster, sidecar) = start_with_spec(&ClusterSpec::default(), &["--resp-threads", "2"]);
+    let shop = create(&cluster, "shop");
+    assert_eq!(sidecar.connect().ask(&["DBSIZE"]), Integer(0), "the sidecar has a view");
+    cluster.kill(Role::Meta).expect("it runs");
+    let mut connections = [(); 2].map(|()| log_in(&sidecar, &shop));
+    assert_eq!(connections.each_mut().map(|it| it.ask(&["INCR", "n"])), [Integer(1), Integer(2)]);
+}
+
+#[test]
 fn a_namespace_fills_only_its_own_size_and_evicts_only_its_caches() {
     let (cluster, sidecar) = start_sidecar(1, &[]);
     let shop = create(&cluster, "shop --size 1MiB --cache-databases 2");
