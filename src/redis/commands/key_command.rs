@@ -24,6 +24,8 @@ pub enum KeyOp {
     Get,
     /// Reads the value's length and TTL.
     Stat,
+    /// Reads the bytes that the value takes, which only the result of a step has.
+    Size,
     /// An unconditional write, with an optional TTL in milliseconds.
     Put(Bytes, Option<u64>),
     Delete,
@@ -45,6 +47,8 @@ pub enum KeyOutcome {
     Value(Option<Bytes>),
     /// The key's type and length if it exists, and its TTL.
     Stat(Option<(ValueKind, u64)>, Option<Duration>),
+    /// The bytes of the value, if the key exists.
+    Size(Option<u64>),
     Collection(OperationReply),
     /// The key has this type, to which the operation does not apply.
     WrongKind(ValueKind),
@@ -79,7 +83,7 @@ impl KeyCommand {
             }
             KeyOp::Collection(operation) => operation.bytes(),
             KeyOp::Publish { message, .. } => message.len(),
-            KeyOp::Get | KeyOp::Stat | KeyOp::Delete | KeyOp::Add(_) => 0,
+            KeyOp::Get | KeyOp::Stat | KeyOp::Size | KeyOp::Delete | KeyOp::Add(_) => 0,
         };
         self.key.len() + values
     }
@@ -102,7 +106,10 @@ impl KeyOp {
                 Command::update(key, update, Bytes::new())
             }
             KeyOp::Update(update, operand) => Command::update(key, update.clone(), operand.clone()),
-            KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. } => {
+            KeyOp::Size
+            | KeyOp::UpdateString(..)
+            | KeyOp::Collection(_)
+            | KeyOp::Publish { .. } => {
                 let batch = Batch { conditions: Vec::new(), steps: vec![self.step(key)] };
                 Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
             }
@@ -114,7 +121,11 @@ impl KeyOp {
     #[must_use]
     pub fn update(&self) -> Option<(Update, Bytes)> {
         let (action, operand) = match self {
-            KeyOp::Get | KeyOp::Stat | KeyOp::Collection(_) | KeyOp::Publish { .. } => return None,
+            KeyOp::Get
+            | KeyOp::Stat
+            | KeyOp::Size
+            | KeyOp::Collection(_)
+            | KeyOp::Publish { .. } => return None,
             KeyOp::Update(update, operand) | KeyOp::UpdateString(update, operand) => {
                 return Some((update.clone(), operand.clone()));
             }
@@ -151,7 +162,10 @@ impl KeyOp {
                 None => return Err(unexpected_result()),
             },
             (
-                KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. },
+                KeyOp::Size
+                | KeyOp::UpdateString(..)
+                | KeyOp::Collection(_)
+                | KeyOp::Publish { .. },
                 ServerReply::Executed { outcome: Outcome::Results(mut results), .. },
             ) => self.step_outcome(results.pop().ok_or_else(unexpected_result)?)?,
             _ => return Err(unexpected_result()),
@@ -167,7 +181,7 @@ impl KeyOp {
     #[must_use]
     pub fn is_write(&self) -> bool {
         match self {
-            KeyOp::Get | KeyOp::Stat => false,
+            KeyOp::Get | KeyOp::Stat | KeyOp::Size => false,
             KeyOp::Collection(operation) => operation.access() != OperationAccess::Read,
             _ => true,
         }

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use tandem_protocol::collections::ValueKind;
 use tandem_protocol::message::KeyMetadata;
-use tandem_protocol::space::DataSize;
 
-use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
+use super::key_command::{KeyCommand, KeyOp};
+use super::parsed::{LocalCommand, ParsedCommand};
+use super::reply_format::ReplyFormat;
 use super::{ParseResult, help, is_keyword, number, syntax_error, unknown_subcommand};
 use crate::commands::procedure::{ProcedureResult, StepExecutor};
 use crate::resp::number::integer;
@@ -26,7 +27,8 @@ pub(super) fn memory(args: &[Bytes]) -> ParseResult {
                     _ => return Err(syntax_error()),
                 }
             }
-            Ok(ParsedCommand::Atomic(AtomicCommand::MemoryUsage(key.clone())))
+            let format = ReplyFormat::Footprint(key.len() as u64);
+            Ok(ParsedCommand::SingleKey(KeyCommand::new(key, KeyOp::Size, format)))
         }
         [arg] if is_keyword(arg, "purge") => Ok(ParsedCommand::Reply(RespReply::OK)),
         [arg] if is_keyword(arg, "stats") => {
@@ -42,13 +44,6 @@ pub(super) fn memory(args: &[Bytes]) -> ParseResult {
             Err(unknown_subcommand("memory", &args[1], &known))
         }
     }
-}
-
-pub(super) fn usage(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureResult {
-    Ok(keys.stat(key)?.map_or(RespReply::Null, |metadata| {
-        let size = DataSize { keys: 1, bytes: metadata.bytes.saturating_add(key.len() as u64) };
-        RespReply::Integer(i64::try_from(size.footprint()).unwrap_or(i64::MAX))
-    }))
 }
 
 pub(super) fn encoding(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureResult {
@@ -68,4 +63,22 @@ pub(super) fn encoding(keys: &mut dyn StepExecutor, key: &Bytes) -> ProcedureRes
         ValueKind::SortedSet if length > LISTPACK_ENTRIES_MAX => "skiplist",
         ValueKind::List | ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet => "listpack",
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a tool that measures all keys does not make them recently used in a cache (rule 71).
+    //! Method: the steps of `MEMORY USAGE`, and its replies to their results.
+
+    use tandem_protocol::message::{Step, StepResult};
+
+    use super::*;
+
+    #[test]
+    fn memory_usage_reads_only_metadata() {
+        let command = memory(&["memory", "usage", "key"].map(Bytes::from)).expect("it is valid");
+        assert!(command.consists_of_steps());
+        assert_eq!(Vec::from_iter(command.steps()), [Step::stat("key".into())]);
+        assert_eq!(command.reply(&mut [StepResult::Absent].into_iter()), RespReply::Null);
+    }
 }

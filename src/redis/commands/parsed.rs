@@ -77,7 +77,6 @@ pub enum AtomicCommand {
         by: Bytes,
     },
     String(StringProcedure),
-    MemoryUsage(Bytes),
     /// `OBJECT ENCODING`.
     Encoding(Bytes),
     /// `MSETNX`.

@@ -34,7 +34,6 @@ impl AtomicCommand {
         Ok(match self {
             AtomicCommand::AddFloat { key, by } => add_float(keys, key, by)?,
             AtomicCommand::String(procedure) => procedure.run(keys)?,
-            AtomicCommand::MemoryUsage(key) => key_details::usage(keys, key)?,
             AtomicCommand::Encoding(key) => key_details::encoding(keys, key)?,
             AtomicCommand::PutNew(pairs) => {
                 for (key, _) in pairs {

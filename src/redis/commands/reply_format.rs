@@ -5,6 +5,7 @@ use tandem_protocol::collections::OperationReply;
 use tandem_protocol::collections::hash::HashReply;
 use tandem_protocol::collections::raw::RawReply;
 use tandem_protocol::database::Database;
+use tandem_protocol::space::DataSize;
 
 use crate::commands::collections::CollectionFormat;
 use crate::commands::errors::wrong_type;
@@ -42,6 +43,8 @@ pub enum ReplyFormat {
         now: u64,
     },
     Type,
+    /// The space that a key of this length takes with its value, or null.
+    Footprint(u64),
     /// This number if the key exists, and otherwise null.
     IfExists(u8),
     /// The number of subscribers to a published message.
@@ -173,6 +176,11 @@ impl ReplyFormat {
             (ReplyFormat::IfExists(_), KeyOutcome::Stat(None, _)) => RespReply::Null,
             (ReplyFormat::IfExists(number), KeyOutcome::Stat(Some(_), _)) => {
                 RespReply::Integer(number.into())
+            }
+            (ReplyFormat::Footprint(_), KeyOutcome::Size(None)) => RespReply::Null,
+            (ReplyFormat::Footprint(key_bytes), KeyOutcome::Size(Some(bytes))) => {
+                let size = DataSize { keys: 1, bytes: bytes.saturating_add(key_bytes) };
+                RespReply::Integer(i64::try_from(size.footprint()).unwrap_or(i64::MAX))
             }
             (ReplyFormat::Type, KeyOutcome::Stat(key, _)) => {
                 RespReply::Simple(key.map_or("none", |(kind, _)| kind.name()))

@@ -134,6 +134,8 @@ impl KeyOp {
             StepResult::Written(_) | StepResult::Unchanged => KeyOutcome::Done(1),
             StepResult::Unmet => KeyOutcome::Unmet,
             StepResult::Found(value, _) => KeyOutcome::Value(Some(value)),
+            StepResult::Stat(key) if *self == KeyOp::Size => KeyOutcome::Size(Some(key.bytes)),
+            StepResult::Absent if *self == KeyOp::Size => KeyOutcome::Size(None),
             StepResult::Stat(key) => KeyOutcome::Stat(
                 Some((key.kind, key.length.into())),
                 key.ttl_ms.map(Duration::from_millis),
