@@ -84,6 +84,19 @@ tests:
               summary: The scrub of server 2 is overdue
               runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
       - { alertname: TandemScrubOverdue, eval_time: 75m, exp_alerts: [] }
+  - name: a repair that only the next active metaserver reports alerts
+    interval: 1m
+    input_series:
+      - { series: 'tandem_repairs_total{instance="a", server="1", of="file"}', values: 0x5 stale }
+      - { series: 'tandem_repairs_total{instance="b", server="1", of="file"}', values: _x9 1x10 }
+    alert_rule_test:
+      - alertname: TandemDamageFound
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { server: "1", severity: warning }
+            exp_annotations:
+              summary: "Server 1 has found damaged data: check its disk and memory"
+              runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-scrub-finds-damage"
   - name: a clock that stays fast or slow alerts
     interval: 1m
     input_series:

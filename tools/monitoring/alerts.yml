@@ -166,7 +166,9 @@ groups:
           summary: "Server {{ $labels.server }} is up, but {{ $value }} sidecars cannot reach it"
           runbook_url: "file:///usr/share/doc/tandem/runbook.md#a-server-is-unreachable"
       - alert: TandemDamageFound
-        expr: sum without (of) (increase(tandem_repairs_total[1d])) > 0
+        # A new active metaserver starts its series at the current count.
+        expr: |
+          sum without (of) (increase(max without (instance, pod) (tandem_repairs_total)[1d:])) > 0
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} has found damaged data: check its disk and memory"
