@@ -167,7 +167,11 @@ impl fmt::Display for RebuildBlocker {
                 for (cluster, ids) in clusters {
                     write!(f, " {} to {cluster};", servers(ids))?;
                 }
-                f.write_str(" stop the servers that do not belong to this cluster, then retry")
+                f.write_str(
+                    " stop the servers that do not belong to this cluster, then retry. Servers \
+                     that have lost their disks may have formed a new cluster, and can be the \
+                     majority: delete no state directory",
+                )
             }
             RebuildBlocker::KeySets { counts } => {
                 f.write_str("the servers disagree on the number of key sets:")?;

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tandem::client::block_on;
-use tandem_local::{CLIENT, ClusterSpec};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{BINARY, Finished, TestCluster, one_server, path_text};
@@ -58,6 +58,34 @@ fn a_state_directory_is_exported_offline() {
     assert!(copies == expected, "{} lines", copies.len());
     let few = disks.iter().flat_map(|disk| lines(&export(disk, &["key-19"])));
     assert_eq!(few.count(), 11 * usize::from(plan.replicas), "key-19 and key-190 to key-199");
+}
+
+#[test]
+fn an_export_of_several_directories_has_the_most_recent_replica_of_each_key_set() {
+    let plan = ClusterSpec { key_sets: 4, spawn: false, ..ClusterSpec::default() };
+    let (mut cluster, client) = TestCluster::start_with_client(&plan);
+    let (session, keys) = (client.session(), Vec::from_iter((0..40).map(|it| format!("key-{it}"))));
+    let put = |key: &String, value| block_on(session.put(key.clone(), value)).expect("stored");
+    for key in &keys {
+        put(key, "old");
+    }
+    cluster.kill(Role::Server(ServerId(2))).expect("it runs");
+    for pair in keys.chunks(2) {
+        put(&pair[0], "new");
+        block_on(session.delete(pair[1].clone())).expect("deleted");
+    }
+    let stored = lines(&cluster.run(CLIENT, &["scan", ""]));
+    cluster.kill_all().expect("all are killed");
+
+    let state = |id| cluster.config().server(ServerId(id)).expect("it is listed").state.clone();
+    assert!(lines(&export(&state(2), &[])).iter().any(|it| it.ends_with("old")));
+    for order in [[1, 3, 2], [2, 1, 3]] {
+        let [first, second, third] = order.map(state);
+        let others = ["--state", path_text(&second), "--state", path_text(&third)];
+        let mut exported = lines(&export(&first, &others));
+        exported.sort();
+        assert_eq!(exported, stored, "{order:?}");
+    }
 }
 
 #[test]

@@ -99,7 +99,7 @@ impl ClientTask for Args {
             }
             OutputFormat::Table => {
                 for (loss, replica) in &found {
-                    output::line(describe(loss, replica))?;
+                    output::line(describe(loss, from, replica))?;
                 }
             }
         }
@@ -142,7 +142,7 @@ fn find_restore(
 }
 
 /// Describes the age of a stale replica, so that the operator can decide whether to use it.
-fn describe(loss: &SetLoss, replica: &StaleReplica) -> String {
+fn describe(loss: &SetLoss, from: ServerId, replica: &StaleReplica) -> String {
     let mut message = format!(
         "key set {}: the replica ends at op {} of epoch {}",
         loss.set.0, replica.end.op.0, replica.end.epoch.0
@@ -156,6 +156,9 @@ fn describe(loss: &SetLoss, replica: &StaleReplica) -> String {
         let _ = write!(message, "; acknowledged writes up to op {} are missing", committed.0);
     } else if committed == Op(0) {
         message.push_str("; the number of missing acknowledged writes is unknown");
+    }
+    if let Some(newer) = status::losses::newer_replica(loss, from) {
+        let _ = write!(message, "; the replica on server {} is MORE RECENT", newer.0);
     }
     message
 }

@@ -34,9 +34,9 @@ pub struct Args {
     /// Omit lists, hashes, sets, sorted sets and streams.
     #[arg(long)]
     strings_only: bool,
-    /// Read this state directory of a stopped server.
+    /// Read this state directory of a stopped server. Can be repeated.
     #[arg(long, value_name = "DIR", help_heading = OFFLINE)]
-    state: Option<PathBuf>,
+    state: Vec<PathBuf>,
     /// Read the state directory that cluster.toml lists for server N.
     #[arg(long, value_name = "N", help_heading = OFFLINE)]
     id: Option<u16>,
@@ -56,7 +56,7 @@ Into a running Redis server:
 Offline export:
   As a last resort, keys can be read from the state directory of a stopped
   server, without a cluster. If the disk is failing, copy the directory first.
-  If several servers have the same key, use the highest revision.
+  Give all servers' directories, to get each key set's most recent replica.
   Export each namespace with --namespace, to import it into a new one.
 
   tandem --role server export --state /var/lib/tandem/server-1";
@@ -79,15 +79,19 @@ impl CliCommand for Args {
             return Ok(task);
         }
         if globals.role == ProcessRole::Server {
+            let mut states = self.state;
+            if states.is_empty() {
+                states.extend(globals.overrides.state.clone());
+            }
             return Ok(ValidatedTask::process(OfflineExportTask {
                 server: self.id.or(globals.id).map(ServerId),
-                state: self.state.or_else(|| globals.overrides.state.clone()),
+                states,
                 namespace: globals.namespace.clone(),
                 prefix,
                 strings_only: self.strings_only,
             }));
         }
-        if self.state.is_some() || self.id.is_some() {
+        if !self.state.is_empty() || self.id.is_some() {
             return Err("--state and --id read the state directory of a stopped server; use \
                         `tandem --role server export`"
                 .to_owned());
