@@ -64,6 +64,20 @@ impl ReportedSidecar {
     pub fn is_silent(&self) -> bool {
         self.registration.is_none()
     }
+
+    /// The report with the traffic of the namespaces, which the default user reports.
+    #[must_use]
+    pub fn total_report(&self) -> SidecarReport {
+        let mut report = self.report.clone();
+        for (_, activity) in &self.namespaces {
+            report.connections = report.connections.saturating_add(activity.connections);
+            report.commands_per_second =
+                report.commands_per_second.saturating_add(activity.commands_per_second);
+            report.errors_per_minute =
+                report.errors_per_minute.saturating_add(activity.errors_per_minute);
+        }
+        report
+    }
 }
 
 /// A client or an administrator.
@@ -287,6 +301,9 @@ impl SidecarTable {
             return;
         }
         self.swept_at = now;
+        // The last sidecars stay listed, so that the status still shows that none is running.
+        let is_silent = |it: &ReportedSidecar| now.since(it.reported_at) >= SILENCE_MAX;
+        let keeps_all = self.sidecars.len() < SIDECARS_MAX && self.sidecars.values().all(is_silent);
         self.sidecars.retain(|_, sidecar| {
             let silence = now.since(sidecar.reported_at);
             if silence >= SILENCE_MAX {
@@ -295,7 +312,7 @@ impl SidecarTable {
                 sidecar.namespace_profiles.clear();
                 self.subscribers.remove_all(&mut sidecar.subscribers);
             }
-            silence < FORGET_AFTER
+            silence < FORGET_AFTER || keeps_all
         });
     }
 }
@@ -318,7 +335,10 @@ fn readable_part(mut profile: SidecarProfile, grant: Option<&Grant>) -> SidecarP
 #[cfg(test)]
 mod tests {
     //! Goal: a new metaserver does not replace a sidecar's counts before it has those of the
-    //! others. Method: polls with no cursor, with its own cursor and with that of another table.
+    //! others. The table shows all traffic of a sidecar, and that the last one has gone silent.
+    //! Method: polls with no cursor, with its own cursor and with that of another table; reports.
+
+    use tandem_protocol::keyspace::NamespaceId;
 
     use super::*;
 
@@ -336,5 +356,50 @@ mod tests {
         };
         assert_eq!(refusals_at(Time(0)), [false, false, true]);
         assert_eq!(refusals_at(Time(0) + WARM_UP), [false; 3]);
+    }
+
+    fn send(table: &mut SidecarTable, now: Time, request: SidecarRequest) {
+        let caller = SidecarCaller { holder: "app".to_owned(), client: None };
+        table.on_access(&Access::default());
+        table.answer(now, &caller, request, |_| true);
+    }
+
+    fn report(table: &mut SidecarTable, now: Time, id: u64) {
+        let report = Box::new(SidecarReport { connections: 2, ..SidecarReport::default() });
+        let id = SidecarId(id);
+        send(table, now, SidecarRequest::Report { id, report, profile: Box::default() });
+    }
+
+    #[test]
+    fn a_silent_sidecar_is_forgotten_only_once_another_one_reports() {
+        let mut table = SidecarTable::new(0);
+        let silent = |table: &SidecarTable| {
+            Vec::from_iter(table.sidecars().map(|(_, sidecar)| sidecar.is_silent()))
+        };
+        report(&mut table, Time(0), 1);
+        for minutes in 1..=3 {
+            table.on_time(Time(0) + FORGET_AFTER.scaled(minutes, 1));
+        }
+        assert_eq!(silent(&table), [true]);
+        let later = Time(0) + FORGET_AFTER.scaled(4, 1);
+        report(&mut table, later, 2);
+        table.on_time(later + SILENCE_MAX.scaled(1, 2));
+        assert_eq!(silent(&table), [false]);
+    }
+
+    #[test]
+    fn the_total_of_a_sidecar_includes_its_namespaces() {
+        let mut table = SidecarTable::new(0);
+        report(&mut table, Time(0), 1);
+        let used = NamespaceActivity { connections: 3, ..NamespaceActivity::default() };
+        let prefix = NamespacePrefix::new(NamespaceId([1; 6]), None);
+        let (activity, profiles) = (vec![(prefix, used)], Vec::new());
+        send(
+            &mut table,
+            Time(0),
+            SidecarRequest::Namespaces { id: SidecarId(1), activity, profiles },
+        );
+        let totals = table.sidecars().map(|(_, sidecar)| sidecar.total_report().connections);
+        assert_eq!(Vec::from_iter(totals), [5]);
     }
 }

@@ -4,6 +4,7 @@ use serde_json::json;
 use tandem_client::block_on;
 use tandem_server::Exit;
 use tandem_server::status::namespaces::json;
+use tandem_server::status::{STATE_LOST, STATE_LOST_REMEDY, is_state_lost};
 
 use crate::command::{ClientTask, TaskProfile};
 use crate::context::CommandContext;
@@ -28,6 +29,10 @@ impl ClientTask for Args {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let overview = block_on(status::fetch(context, context.timeout))?;
+        if is_state_lost(&overview) {
+            let message = format!("{STATE_LOST}. {STATE_LOST_REMEDY}");
+            return Err(CommandError { exit: Exit::Unavailable, message });
+        }
         let all = &overview.namespaces;
         let text = match all.is_empty() {
             true => "no namespaces; see `tandem namespace create`".to_owned(),

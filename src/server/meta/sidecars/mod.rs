@@ -123,7 +123,7 @@ impl SidecarRegistry {
         let mut all = self.with(|state, _| {
             Vec::from_iter(state.table.sidecars().map(|(holder, sidecar)| SidecarStatus {
                 identity: holder.to_owned(),
-                report: sidecar.report.clone(),
+                report: sidecar.total_report(),
                 is_silent: sidecar.is_silent(),
             }))
         });
