@@ -123,7 +123,11 @@ impl<'a> Restore<'a> {
         if prefixes.is_empty() && keyspace != Keyspace::Shared {
             prefixes.push(Key::copy_from_slice(keyspace.prefix()));
         }
-        let mut target = TargetClusterState::inspect(&session, &prefixes)?;
+        let mut target = match key_sets {
+            // A scan would also need the other key sets, which may be unavailable.
+            Some(_) => TargetClusterState { holds_keys: true, occupied: Some(Key::new()) },
+            None => TargetClusterState::inspect(&session, &prefixes)?,
+        };
         target.holds_keys |= keyspace != Keyspace::Shared;
         for other in point.keyspaces.0.values().filter(|other| **other != keyspace) {
             if target.occupied.is_none()

@@ -2,8 +2,9 @@
 //!
 //! Each delete names the revision that the scan has found. A delayed delete of a failed restore
 //! therefore cannot remove a key of the next one, and no `[[keys]]` rule lets a failover undo it.
-//! The revision of a hash also changes when a field expires, so a hash is deleted by its current
-//! revision, or without one while further fields are expiring.
+//! The revision of a hash also changes when a field expires, which looks like a write. So a hash is
+//! deleted even if it has changed: by its current revision, or without one while further fields are
+//! expiring.
 
 use futures_util::future::join_all;
 use tandem_client::engine::BatchOutcome;

@@ -195,7 +195,8 @@ impl Follower<'_> {
 
     /// How far the cluster's TTL clock is ahead of this machine's wall clock.
     async fn cluster_ahead_ms(&self) -> Result<i64, Interruption> {
-        let key = self.task.context.keyspace.functions_key();
+        // Every batch needs the checkpoint's key set, so this adds no cause of a stall.
+        let key = self.source.scope(self.task.context.keyspace).checkpoint_key();
         self.clock.refresh(&self.session, &key).await.map_err(Interruption::Refused)?;
         Ok(self.clock.ahead_ms())
     }

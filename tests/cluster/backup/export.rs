@@ -82,7 +82,9 @@ fn an_export_of_several_directories_has_the_most_recent_replica_of_each_key_set(
     for order in [[1, 3, 2], [2, 1, 3]] {
         let [first, second, third] = order.map(state);
         let others = ["--state", path_text(&second), "--state", path_text(&third)];
-        let mut exported = lines(&export(&first, &others));
+        let output = export(&first, &others);
+        assert!(output.stderr.contains("these directories have key sets 0 to 3"), "{output:?}");
+        let mut exported = lines(&output);
         exported.sort();
         assert_eq!(exported, stored, "{order:?}");
     }

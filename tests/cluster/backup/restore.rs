@@ -64,7 +64,9 @@ fn one_key_set_is_restored_without_changing_the_others() {
     }
     assert_fails(&cluster, &["admin", "restore", &backup], 5, "--key-sets");
     assert_fails(&cluster, &["admin", "restore", &backup, "--key-sets", "1,2"], 2, "no key set 2");
-    done(&cluster, &["admin", "restore", &backup, "--key-sets", "1"]);
+    let restored = cluster.run("ops", &["admin", "restore", &backup, "--key-sets", "1"]);
+    let skipped = format!("skipped {}: it exists", keys[3]);
+    assert!(restored.is_success() && restored.stderr.contains(&skipped), "{restored:?}");
     assert_eq!(values(&session, &keys), "- new old new");
     done(&cluster, &["admin", "restore", &backup, "--key-sets", "1", "--over"]);
     assert_eq!(values(&session, &keys), "- new old old");

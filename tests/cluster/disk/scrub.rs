@@ -131,6 +131,21 @@ fn a_scrub_repairs_one_replica_and_is_remembered() {
 }
 
 #[test]
+fn an_offline_export_prefers_the_intact_one_of_two_equal_replicas() {
+    let (mut cluster, client) = TestCluster::start_with_client(&plan(""));
+    fill(&cluster, &client.session());
+    cluster.kill_all().expect("all are killed");
+    flip_bit(&cluster, 2, IN_VICTIM);
+    let export = |servers: &[u16], code| {
+        let states = servers.iter().map(|id| format!(" --state state/server-{id}"));
+        let line = format!("--role server export -o json{}", String::from_iter(states));
+        run_as(&cluster, Command::new(BINARY), &line, code).contains(IN_VICTIM)
+    };
+    assert!(!export(&[2], 5));
+    assert!(export(&[1, 2], 0) && export(&[2, 1], 0));
+}
+
+#[test]
 fn the_in_memory_engine_is_scrubbed_periodically() {
     let plan =
         ClusterSpec { durable: false, workers: 2, key_sets: 4, ..plan("scrub_interval = \"1s\"") };

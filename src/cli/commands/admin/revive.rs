@@ -53,11 +53,16 @@ impl ClientTask for Args {
                 _ => return metaserver::unexpected_response(),
             }
         };
+        let numbers: Vec<u16> = revived.iter().map(|set| set.0).collect();
         let text = match revived.len() {
             0 => "no key set is lost".to_owned(),
-            count => format!("{} revived with no data", counted(count, "key set")),
+            count => format!(
+                "{} revived with no data; to restore a backup, run `tandem admin restore DIR \
+                 --key-sets {}`",
+                counted(count, "key set"),
+                Vec::from_iter(numbers.iter().map(u16::to_string)).join(",")
+            ),
         };
-        let numbers: Vec<u16> = revived.iter().map(|set| set.0).collect();
         context.succeed(|| json!({ "revived": numbers }), &text)
     }
 }

@@ -71,18 +71,17 @@ pub(super) fn print(
             output::line(format_args!("  {name}: {keys}, {}", counted(bytes, "byte")))?;
         }
     }
-    if !restore.key_sets.is_empty() {
-        // The keys that have survived need no remedy.
-        summary.skipped_keys.retain(|(_, reason)| *reason != SkipReason::Exists);
-    }
-    list_skipped(&summary.skipped_keys);
+    list_skipped(&summary.skipped_keys, !restore.key_sets.is_empty());
     Ok(())
 }
 
-fn list_skipped(skipped: &[(Key, SkipReason)]) {
+fn list_skipped(skipped: &[(Key, SkipReason)], selects_key_sets: bool) {
     for (key, reason) in skipped.iter().take(LISTED_MAX) {
         let reason = match reason {
             SkipReason::HasTtl => "it has a TTL and may be a held lock or lease (see --over-ttl)",
+            SkipReason::Exists if selects_key_sets => {
+                "it exists; if it is older than the backup or incomplete, restore with --over"
+            }
             SkipReason::Exists => "it exists; if its value is damaged, delete it and restore again",
             SkipReason::Modified => "another client wrote it during the restore",
             SkipReason::Locked => "it is a held lock",

@@ -1,6 +1,7 @@
 //! Opens the state directories of stopped servers, and selects one replica of each key set.
 
 use std::cell::RefCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -28,24 +29,35 @@ const FILE_BYTES: u64 = 1 << 20;
 pub struct StateDirectories {
     locks: Vec<StateDir>,
     workers: Vec<PathBuf>,
-    /// The index of the worker with each key set's most recent replica. Empty for one server.
-    newest: BTreeMap<KeySet, (LogEnd, usize)>,
+    /// Empty for one server.
+    newest: BTreeMap<KeySet, ReplicaRank>,
+}
+
+/// The greatest replica of a key set is the most recent one, and of those the least damaged.
+#[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
+struct ReplicaRank {
+    end: LogEnd,
+    damaged_ranges: Reverse<usize>,
+    /// An index of `StateDirectories::workers`.
+    worker: usize,
 }
 
 /// The data that the directories lack.
 pub struct ExportGaps {
     /// The key sets whose data is incomplete.
     pub skipped: Vec<KeySet>,
-    pub has_lost_writes: bool,
+    /// The directories of the workers whose logs have lost writes.
+    pub damaged_logs: Vec<PathBuf>,
 }
 
 impl StateDirectories {
     pub fn open(states: &[PathBuf]) -> Result<StateDirectories> {
         let mut all = Self { locks: Vec::new(), workers: Vec::new(), newest: BTreeMap::new() };
+        let mut opened = BTreeSet::new();
         for state in states {
             let path = state.display();
             ensure!(state.is_dir(), "{path} is not a directory");
-            ensure!(all.locks.iter().all(|it| it.path() != state), "{path} is given twice");
+            ensure!(opened.insert(state.canonicalize()?), "{path} is given twice");
             let Some(lock) = StateDir::take(state)? else {
                 bail!(
                     "{path} is in use by a running server: stop the server, or read the keys with \
@@ -60,14 +72,21 @@ impl StateDirectories {
         if states.len() > 1 {
             all.require_one_cluster()?;
             let mut newest = BTreeMap::new();
-            all.visit(|worker, end, _| {
-                let known = newest.entry(end.set).or_insert((end, worker));
-                *known = (end, worker).max(*known);
+            all.visit(|worker, end, rows| {
+                let damaged_ranges = Reverse(rows.for_each(b"", |_| Ok(()))?.len());
+                let rank = ReplicaRank { end, damaged_ranges, worker };
+                let known = newest.entry(end.set).or_insert(rank);
+                *known = rank.max(*known);
                 Ok(())
             })?;
             all.newest = newest;
         }
         Ok(all)
+    }
+
+    /// The key sets that have a complete replica, if there are several directories.
+    pub fn selected_key_sets(&self) -> Vec<KeySet> {
+        self.newest.keys().copied().collect()
     }
 
     fn require_one_cluster(&self) -> Result<()> {
@@ -104,7 +123,7 @@ impl StateDirectories {
         mut visit: impl FnMut(KeySet, ReplicaRows<'_>) -> Result<()>,
     ) -> Result<ExportGaps> {
         self.visit(|worker, end, rows| match self.newest.get(&end.set) {
-            Some(&(_, newest)) if newest != worker => Ok(()),
+            Some(newest) if newest.worker != worker => Ok(()),
             _ => visit(end.set, rows),
         })
     }
@@ -114,13 +133,13 @@ impl StateDirectories {
         &self,
         mut visit: impl FnMut(usize, LogEnd, ReplicaRows<'_>) -> Result<()>,
     ) -> Result<ExportGaps> {
-        let (mut skipped, mut has_lost_writes) = (BTreeSet::new(), false);
+        let (mut skipped, mut damaged_logs) = (BTreeSet::new(), Vec::new());
         for (worker, path) in self.workers.iter().enumerate() {
             // No other request waits behind a large value here, so all values are read in place.
             let limits = ServerLimits { value_bytes_max: 1, ..ServerLimits::default() };
             let recovered = opening::open_once(path, KEY_SETS_MAX, &limits, FILE_BYTES, RESOURCES)
                 .with_context(|| format!("cannot read {}", path.display()))?;
-            has_lost_writes |= recovered.log.write_loss().is_some();
+            damaged_logs.extend(recovered.log.write_loss().map(|_| path.clone()));
             let engine = RefCell::new(recovered.engine);
             for replica in &recovered.recovered_replica {
                 let rows = ReplicaRows::new(&engine, replica);
@@ -131,7 +150,7 @@ impl StateDirectories {
                 }
             }
         }
-        Ok(ExportGaps { skipped: Vec::from_iter(skipped), has_lost_writes })
+        Ok(ExportGaps { skipped: Vec::from_iter(skipped), damaged_logs })
     }
 }
 

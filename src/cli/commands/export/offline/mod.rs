@@ -90,78 +90,78 @@ fn export(states: &[PathBuf], task: &OfflineExportTask, format: OutputFormat) ->
     let (mut keys, mut without_ttl) = (0_u64, 0_u64);
     let mut filter = CollectionFilter::new(format.of_lines(), task.strings_only);
     let mut exit = Exit::Success;
-    let ExportGaps { skipped, has_lost_writes } =
-        directories.for_each_replica(|set, mut rows| {
-            for (intent, revision) in system.committed_intents(set) {
-                rows.apply(intent.rows.iter().cloned(), *revision);
+    let ExportGaps { skipped, damaged_logs } = directories.for_each_replica(|set, mut rows| {
+        for (intent, revision) in system.committed_intents(set) {
+            rows.apply(intent.rows.iter().cloned(), *revision);
+        }
+        let damaged = rows.for_each(&prefix, |mut row| {
+            if is_system(&row.key) || keyspace.is_some_and(|it| it != Keyspace::of(&row.key)) {
+                return Ok(());
             }
-            let damaged = rows.for_each(&prefix, |mut row| {
-                if is_system(&row.key) || keyspace.is_some_and(|it| it != Keyspace::of(&row.key)) {
-                    return Ok(());
-                }
-                if keyspace.is_some() {
-                    row.key = unqualify(&row.key);
-                }
-                if row.kind == ValueKind::PagedString {
-                    let pages = &rows.pages(&row.value)?;
-                    match (CollectionView { kind: row.kind, header: row.value.clone(), pages })
-                        .string()
-                        .map_err(|error| tandem_backup::KeyFailure::of_key(&error, &row.key))
-                    {
-                        Ok(value) => (row.kind, row.value) = (ValueKind::String, value),
-                        Err(error) => {
-                            print_stderr(format_args!("tandem: omitted a string: {error}"));
-                            exit = Exit::Refused;
-                            return Ok(());
-                        }
+            if keyspace.is_some() {
+                row.key = unqualify(&row.key);
+            }
+            if row.kind == ValueKind::PagedString {
+                let pages = &rows.pages(&row.value)?;
+                match (CollectionView { kind: row.kind, header: row.value.clone(), pages })
+                    .string()
+                    .map_err(|error| tandem_backup::KeyFailure::of_key(&error, &row.key))
+                {
+                    Ok(value) => (row.kind, row.value) = (ValueKind::String, value),
+                    Err(error) => {
+                        print_stderr(format_args!("tandem: omitted a string: {error}"));
+                        exit = Exit::Refused;
+                        return Ok(());
                     }
                 }
-                if row.kind.is_collection() && !filter.admits(&row.key, row.kind)? {
-                    return Ok(());
-                }
-                let deadline =
-                    system.deadline(row.expiration).filter(|_| format == OutputFormat::Json);
-                keys += 1;
-                without_ttl += u64::from(row.expiration != Expiration::Never && deadline.is_none());
-                let ttl_ms = deadline.map(|it| it.0.saturating_sub(now.0).max(1));
-                let string = Some(&row.value).filter(|_| !row.kind.is_collection());
-                if string.is_some() && ttl_ms.is_none() {
-                    let format = format.of_lines();
-                    return Ok(output::record(&mut out, format, &row.key, string, row.revision)?);
-                }
-                // Only JSON has TTLs and collections.
-                let mut fields = output::record_object(&row.key, string, row.revision);
-                fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
-                if string.is_some() {
-                    return Ok(writeln!(out, "{}", serde_json::Value::from(fields))?);
-                }
-                let pages = &rows.pages(&row.value)?;
-                let collection = CollectionView { kind: row.kind, header: row.value, pages };
-                // A damaged collection must not keep the other keys from being saved.
-                if let Err(error) = collection.digest() {
-                    let key = text::in_quotes(shown_name(&row.key));
-                    print_stderr(format_args!(
-                        "tandem: omitted the {} {key}: it {error}",
-                        row.kind
-                    ));
-                    (keys, exit) = (keys - 1, Exit::Refused);
-                    return Ok(());
-                }
-                write_collection(&mut out, &row.key, fields, &collection)
-                    .map_err(|error| anyhow!(CommandError::from(error).message))
-            })?;
-            omitted.extend(damaged.iter().map(|keys| Omission::range(set, keys)));
-            Ok(())
+            }
+            if row.kind.is_collection() && !filter.admits(&row.key, row.kind)? {
+                return Ok(());
+            }
+            let deadline = system.deadline(row.expiration).filter(|_| format == OutputFormat::Json);
+            keys += 1;
+            without_ttl += u64::from(row.expiration != Expiration::Never && deadline.is_none());
+            let ttl_ms = deadline.map(|it| it.0.saturating_sub(now.0).max(1));
+            let string = Some(&row.value).filter(|_| !row.kind.is_collection());
+            if string.is_some() && ttl_ms.is_none() {
+                let format = format.of_lines();
+                return Ok(output::record(&mut out, format, &row.key, string, row.revision)?);
+            }
+            // Only JSON has TTLs and collections.
+            let mut fields = output::record_object(&row.key, string, row.revision);
+            fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
+            if string.is_some() {
+                return Ok(writeln!(out, "{}", serde_json::Value::from(fields))?);
+            }
+            let pages = &rows.pages(&row.value)?;
+            let collection = CollectionView { kind: row.kind, header: row.value, pages };
+            // A damaged collection must not keep the other keys from being saved.
+            if let Err(error) = collection.digest() {
+                let key = text::in_quotes(shown_name(&row.key));
+                print_stderr(format_args!("tandem: omitted the {} {key}: it {error}", row.kind));
+                (keys, exit) = (keys - 1, Exit::Refused);
+                return Ok(());
+            }
+            write_collection(&mut out, &row.key, fields, &collection)
+                .map_err(|error| anyhow!(CommandError::from(error).message))
         })?;
+        omitted.extend(damaged.iter().map(|keys| Omission::range(set, keys)));
+        Ok(())
+    })?;
     out.flush()?;
 
     if !skipped.is_empty() {
         let sets = format_key_sets(&skipped);
-        print_stderr(format_args!("tandem: skipped {sets}: no complete replica in this directory"));
+        print_stderr(format_args!("tandem: skipped {sets}: no complete replica was found"));
     }
-    if has_lost_writes {
+    if let selected @ [_, ..] = &directories.selected_key_sets()[..] {
+        let sets = format_key_sets(selected);
+        print_stderr(format_args!("tandem: these directories have {sets}; any other is missing"));
+    }
+    for directory in damaged_logs {
         print_stderr(format_args!(
-            "tandem: a log in this directory is damaged: the newest writes may be missing"
+            "tandem: the log in {} is damaged: the newest writes may be missing",
+            directory.display()
         ));
         exit = Exit::Refused;
     }
