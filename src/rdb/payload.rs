@@ -26,6 +26,9 @@ const EXPANSION_MAX: usize = 1_024;
 /// The limit on the decompressed data and the elements of any payload.
 pub const EXPANDED_BYTES_MAX: usize = 1 << 30;
 
+/// No encoding of an empty collection is longer.
+const EMPTY_BYTES_MAX: usize = 32;
+
 pub enum DecodedValue {
     String(Bytes),
     /// It is not empty, unless it is a stream.
@@ -96,6 +99,18 @@ pub fn with_delayed_fields(payload: &[u8], delay_ms: i64) -> Option<Bytes> {
     let mut copy = Vec::new();
     encode(&mut copy, RdbValue::Collection(&delayed.view()?), RdbVersion::V12).ok()?;
     Some(copy.into())
+}
+
+/// Whether the value is a collection without elements. `RESTORE` refuses it, but Valkey 9.1 can
+/// have one after a `COPY` of a hash whose fields have just expired.
+#[must_use]
+pub fn is_empty_collection(payload: &[u8]) -> bool {
+    let Some((value, &[low, high, ..])) = payload.split_last_chunk::<10>() else { return false };
+    let mut has_parts = false;
+    let version = u16::from_le_bytes([low, high]);
+    value.len() <= EMPTY_BYTES_MAX
+        && read_value(value, version, EXPANSION_MAX, &mut |_, _| has_parts = true).is_ok()
+        && !has_parts
 }
 
 /// By the number of its type.

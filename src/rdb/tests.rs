@@ -78,6 +78,20 @@ fn the_payload_of_a_string_is_that_of_redis() {
 }
 
 #[test]
+fn only_a_collection_without_elements_is_empty() {
+    let is_empty = |value: &[u8]| {
+        crate::payload::is_empty_collection(&[value, b"\x0b\0checksum".as_slice()].concat())
+    };
+    assert!(is_empty(b"\x04\0"));
+    for value in [b"\0\0".as_slice(), b"\x04\x01\x01f\x01v", b"\x04\x01", b""] {
+        assert!(!is_empty(value), "{value:?}");
+    }
+    let mut stream = b"\x0f".to_vec();
+    stream.extend([0; 5]);
+    assert!(!is_empty(&stream), "a stream exists without entries");
+}
+
+#[test]
 fn a_corrupt_payload_causes_no_panic() {
     for payload in samples(3).iter().map(payload_of) {
         for index in 0..payload.len() {

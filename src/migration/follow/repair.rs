@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tandem_backup::remote::connection::{RedisConnection, unexpected_reply};
 use tandem_backup::remote::info::InfoReport;
 use tandem_protocol::database::Database;
-use tandem_rdb::payload::with_delayed_fields;
+use tandem_rdb::payload::{is_empty_collection, with_delayed_fields};
 use tandem_redis::follow::{ReplicatedCommand, ReplicationStream};
 
 use crate::source::{ShardClient, StreamHead};
@@ -69,7 +69,7 @@ fn read_reply(
     let payload = connection.payload()?;
     let report = InfoReport(String::from_utf8_lossy(&connection.string()?).into_owned());
     let deadline = if ttl_ms < 0 { 0 } else { asked_ms.saturating_add(ttl_ms) };
-    let args = match payload {
+    let args = match payload.filter(|it| !is_empty_collection(it)) {
         Some(payload) => {
             let deadline = Bytes::from(deadline.to_string());
             let payload = with_delayed_fields(&payload, field_delay_ms).unwrap_or(payload.into());

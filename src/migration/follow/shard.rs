@@ -130,7 +130,9 @@ impl ShardFollower {
     pub fn lag(&self) -> ShardLag {
         let link = self.link.lock();
         let head = link.sample.map_or(0, |sample| sample.offset).max(link.received.offset);
-        let waited_ms = self.stream.oldest_received_ms().map_or(0, |at| wall_ms() - at);
+        // A repair that precedes the first bytes of the stream has no time.
+        let received_ms = self.stream.oldest_received_ms().filter(|&at| at != 0);
+        let waited_ms = received_ms.map_or(0, |at| wall_ms() - at);
         ShardLag {
             is_connected: link.is_connected,
             is_measured: link.sample.is_some(),

@@ -57,7 +57,7 @@ impl KeyContent {
         deadline_ms: Option<i64>,
         ahead_ms: i64,
     ) -> KeyContent {
-        match payload.map(payload::decode) {
+        match payload.filter(|it| !payload::is_empty_collection(it)).map(payload::decode) {
             None => KeyContent::Absent,
             Some(Ok(DecodedValue::String(value))) => KeyContent::of_string(&value, deadline_ms),
             Some(Ok(DecodedValue::Collection(it))) => {
