@@ -64,7 +64,7 @@ pub fn newer_replica(loss: &SetLoss, server: ServerId) -> Option<ServerId> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the status tells the most recent stale replica from older ones.
+    //! Goal: the status marks a stale replica if another server has a more recent one.
     //! Method: one lost key set, of which two servers have equal replicas and one has an older one.
 
     use tandem_protocol::message::{LogEnd, StaleReplica};
