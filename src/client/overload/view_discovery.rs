@@ -178,11 +178,15 @@ impl ViewDiscovery {
             let interval = if pool.is_dialling() { timeouts.link } else { timeouts.answer };
             self.throttle.next_query = now + interval;
             if !self.may_dial(now, overload, pool) {
-                match self.next_linked_endpoint(pool) {
-                    Some(cursor) => self.cursor = cursor,
+                // An established link goes first, because sessions keep dialling a dead server.
+                if let Some(cursor) = self.next_endpoint(pool, |it| self.is_queryable(pool, it)) {
+                    self.cursor = cursor;
+                    self.throttle.next_query = now + timeouts.answer;
+                } else if let Some(cursor) = self.next_endpoint(pool, |it| !pool.is_up(it)) {
+                    self.cursor = cursor;
+                } else if self.has_view && now < last_query + timeouts.link {
                     // A response may still arrive, or a session may open a link.
-                    None if self.has_view && now < last_query + timeouts.link => return None,
-                    None => {}
+                    return None;
                 }
             }
         }
@@ -200,13 +204,16 @@ impl ViewDiscovery {
             || self.demand.is_starved(now) && !is_waiting_for_admission(overload, pool)
     }
 
-    /// The cursor of the next endpoint that has a dial in progress, or a link without a query.
-    fn next_linked_endpoint(&self, pool: &LinkPool) -> Option<usize> {
+    /// Whether `link` is established, and carries no query.
+    fn is_queryable(&self, pool: &LinkPool, link: LinkId) -> bool {
+        pool.is_up(link) && !self.queried.contains(&link)
+    }
+
+    /// The cursor of the next endpoint that has a link or a dial that `fits`.
+    fn next_endpoint(&self, pool: &LinkPool, fits: impl Fn(LinkId) -> bool) -> Option<usize> {
         let count = self.endpoints.len();
-        (0..count).map(|step| self.cursor.wrapping_add(step)).find(|cursor| {
-            let link = pool.any_link(&self.endpoints[cursor % count]);
-            link.is_some_and(|it| !(pool.is_up(it) && self.queried.contains(&it)))
-        })
+        let mut cursors = (0..count).map(|step| self.cursor.wrapping_add(step));
+        cursors.find(|cursor| pool.any_link(&self.endpoints[cursor % count]).is_some_and(&fits))
     }
 
     /// Takes the link for the endpoint that `poll` returned. Returns the link if the query has to
@@ -265,7 +272,7 @@ impl ViewDiscovery {
     /// Permits a dial to another endpoint, unless an established link can still be queried.
     fn unthrottle(&mut self, pool: &LinkPool) {
         let mut links = self.endpoints.iter().filter_map(|it| pool.any_link(it));
-        if !links.any(|it| pool.is_up(it) && !self.queried.contains(&it)) {
+        if !links.any(|it| self.is_queryable(pool, it)) {
             self.throttle = ViewQueryThrottle::default();
         }
     }
@@ -378,6 +385,26 @@ mod tests {
         let mut unreachable = dialling();
         unreachable.discovery.on_dial_failed(LAGGING, &unreachable.pool);
         assert_eq!(unreachable.search(1..100, LAGGING), 2);
+    }
+
+    #[test]
+    fn an_overloaded_client_queries_its_links_while_it_dials_dead_servers() {
+        for overload in [OverloadState::Lagging { lag: Span::from_millis(125) }, STORM] {
+            let mut harness = DiscoveryHarness::new(4);
+            harness.discovery.on_view(at(0), OverloadState::Normal, true);
+            for id in 1..=4 {
+                harness.pool.connect_any(&mut harness.transport, &endpoint(id));
+            }
+            for link in [LinkId(3), LinkId(4)] {
+                harness.pool.up(link, None, Vec::new());
+            }
+            harness.discovery.request(at(10_000), overload);
+            harness.poll(at(10_000), overload);
+            assert_eq!(harness.queries, 1, "{overload:?}");
+            // That server is silent too.
+            harness.search(10_001..11_001, overload);
+            assert_eq!((harness.queries, harness.transport.dials), (2, 4), "{overload:?}");
+        }
     }
 
     #[test]
