@@ -77,7 +77,7 @@ impl ShardFollower {
             positions[self.index].replication_id.clone_from(&self.replication_id);
             applier.set_positions(positions).await?;
         }
-        let has_units = self.stream.oldest_received_ms().is_some();
+        let has_units = self.stream.has_units();
         applier.apply(self.index, &|name| self.first.has_name(name), &mut self.stream).await?;
 
         let applied = applier.positions()[self.index].applied.offset;
@@ -130,9 +130,7 @@ impl ShardFollower {
     pub fn lag(&self) -> ShardLag {
         let link = self.link.lock();
         let head = link.sample.map_or(0, |sample| sample.offset).max(link.received.offset);
-        // A repair that precedes the first bytes of the stream has no time.
-        let received_ms = self.stream.oldest_received_ms().filter(|&at| at != 0);
-        let waited_ms = received_ms.map_or(0, |at| wall_ms() - at);
+        let waited_ms = self.stream.oldest_received_ms().map_or(0, |at| wall_ms() - at);
         ShardLag {
             is_connected: link.is_connected,
             is_measured: link.sample.is_some(),

@@ -155,10 +155,15 @@ impl ReplicationStream {
         !self.repairs.is_empty() || self.units.iter().any(|unit| unit.is_repair)
     }
 
-    /// When the oldest unit that is not applied has arrived.
+    #[must_use]
+    pub fn has_units(&self) -> bool {
+        !self.units.is_empty()
+    }
+
+    /// When the oldest unit that is not applied has arrived. Repairs do not arrive in the stream.
     #[must_use]
     pub fn oldest_received_ms(&self) -> Option<i64> {
-        self.units.front().map(|unit| unit.received_ms)
+        self.units.iter().find(|unit| !unit.is_repair).map(|unit| unit.received_ms)
     }
 
     /// The bytes that were fed after the end of the first unit.
@@ -271,6 +276,15 @@ mod tests {
         let names = Vec::from_iter(units_of(&stream).into_iter().map(|(_, names)| names));
         assert_eq!(names, ["0:NOW", "0:DEL", "0:NEXT", "0:DEL"]);
         assert!(stream.has_repairs());
+    }
+
+    #[test]
+    fn a_repair_adds_no_lag() {
+        let mut stream = ReplicationStream::new(START);
+        stream.insert_repair(START.offset, Vec::new());
+        assert_eq!((stream.has_units(), stream.oldest_received_ms()), (true, None));
+        stream.feed(b"DEL a\n", 7).expect("it is valid");
+        assert_eq!(stream.oldest_received_ms(), Some(7));
     }
 
     #[test]
