@@ -24,6 +24,10 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The timeout of a request that precedes a command with a long timeout.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The causes of `ClusterRefusal::Busy` for a settings request.
+const NO_SETTINGS: &str = "the metaserver refused the request: it is waiting for the servers, has \
+                           lost its state, or is overloaded; run `tandem status`";
+
 /// Sends `request`, and blocks until the reply arrives or `timeout` expires.
 pub fn request(
     context: &CommandContext,
@@ -62,7 +66,10 @@ pub fn settings(
     loop {
         let left = Duration::from(deadline.since(clock::now()));
         let answer = block_on(context.client.request(request.clone(), left));
-        if answer == Ok(ClusterAnswer::Refused(ClusterRefusal::Busy)) && left > 2 * POLL_INTERVAL {
+        if answer == Ok(ClusterAnswer::Refused(ClusterRefusal::Busy)) {
+            if left <= 2 * POLL_INTERVAL {
+                return Err(CommandError::refused(NO_SETTINGS.to_owned()));
+            }
             thread::sleep(POLL_INTERVAL);
             continue;
         }

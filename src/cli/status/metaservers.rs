@@ -1,6 +1,7 @@
 //! The section of the status about the active and standby metaservers.
 
 use tandem_protocol::message::{MetaserverState, MetaserverStatus, Overview};
+use tandem_server::status::is_witness;
 
 /// Empty if there are no entries.
 pub fn table(overview: &Overview) -> String {
@@ -13,11 +14,7 @@ pub fn table(overview: &Overview) -> String {
         let process = it.process.map_or("-".to_owned(), |it| it.to_string());
         let address = it.address.as_deref().unwrap_or("not in cluster.toml");
         let advice = match it.state {
-            MetaserverState::Standby
-                if majority.is_some_and(|all| all.witnesses.contains(&it.id)) =>
-            {
-                "  (witness)"
-            }
+            MetaserverState::Standby if is_witness(overview, it) => "  (witness)",
             MetaserverState::Active if majority.is_some_and(|all| all.voters.is_empty()) => {
                 "  (its state has not moved to the majority store yet; see its log)"
             }

@@ -14,7 +14,7 @@ use tandem_server::safety::ETCD_REMEDY;
 use tandem_server::status::hosts::active_metaserver_name;
 use tandem_server::status::{
     CLOCK_SKEW_REMEDY, CertificateStatusReport, KeySetCondition, is_in_etcd, is_moving,
-    is_under_replicated, obstacles, resource, set_state, step,
+    is_under_replicated, obstacles, resource, set_state, slow_disks, step,
 };
 
 use super::{
@@ -56,6 +56,10 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     timeout_lines(&mut text, &overview.failure_timeouts);
     for skew in overview.clock_skews.iter().filter(|skew| skew.is_excessive()) {
         let _ = writeln!(text, "clock skew: {skew}. {CLOCK_SKEW_REMEDY}");
+    }
+    for disk in &overview.slow_disks {
+        let summary = slow_disks::describe(overview, disk);
+        let _ = writeln!(text, "SLOW: {summary}. {}", slow_disks::remedy(disk));
     }
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();

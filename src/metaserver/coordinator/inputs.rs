@@ -262,6 +262,7 @@ impl MetaServer {
             | ToMeta::Location(_)
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::SlowDisk(_)
             | ToMeta::Integrity(_)
             | ToMeta::StateReport(_) => false,
             // Only servers before version 0.2.0 send this, and the handshake refuses them.

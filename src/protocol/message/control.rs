@@ -294,6 +294,9 @@ pub enum ToMeta {
     NamespaceSizes(super::NamespaceReport),
     /// This worker has committed TTLs of hash fields (rule 86). Requires `FEATURE_FIELD_TTLS`.
     FieldTtlsStored,
+    /// Repeated while the syncs of this worker's log are slow or hang: their latency (rule 16).
+    /// Requires `FEATURE_SLOW_DISKS`.
+    SlowDisk(Span),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

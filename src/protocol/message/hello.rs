@@ -94,6 +94,9 @@ pub const FEATURE_NAMESPACES: u64 = 1 << 55;
 /// servers do (rule 86).
 pub const FEATURE_FIELD_TTLS: u64 = 1 << 56;
 
+/// A metaserver that accepts `ToMeta::SlowDisk`.
+pub const FEATURE_SLOW_DISKS: u64 = 1 << 57;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_REPAIR
@@ -108,7 +111,8 @@ pub const FEATURES: u64 = FEATURES_OF_0_2_0
     | FEATURE_BOUNDED_WAITS
     | FEATURE_CHANNEL_DATABASES
     | FEATURE_NAMESPACES
-    | FEATURE_FIELD_TTLS;
+    | FEATURE_FIELD_TTLS
+    | FEATURE_SLOW_DISKS;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

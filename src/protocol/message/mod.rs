@@ -44,6 +44,7 @@ mod script;
 mod scrub;
 mod settings;
 mod sidecars;
+mod slow_disks;
 mod state_report;
 mod transaction_report;
 mod two_phase;
@@ -76,7 +77,7 @@ pub use hello::{
     FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FIELD_TTLS, FEATURE_FORMAT_2,
     FEATURE_FORMAT_3, FEATURE_KEY_RULES, FEATURE_LARGE_TRANSACTIONS, FEATURE_NAMESPACES,
     FEATURE_OBSTACLES, FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS,
-    FEATURE_SCRUB, FEATURES, FEATURES_OF_0_2_0, Hello, HelloAck, LinkPurpose,
+    FEATURE_SCRUB, FEATURE_SLOW_DISKS, FEATURES, FEATURES_OF_0_2_0, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -120,6 +121,7 @@ pub use sidecars::{
     SidecarStatus, SlowCommand, SubscriberCount, SubscribersCursor, SubscriptionKind,
     UNREACHABLE_SERVERS_MAX, UnreachableServer, WorkerAddress,
 };
+pub use slow_disks::SlowDisk;
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
 pub use transaction_report::TransactionReport;
 pub use two_phase::{

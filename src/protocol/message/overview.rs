@@ -132,6 +132,7 @@ sections! {
     63 "channel_mismatches" channel_mismatches: Vec<super::ChannelMismatch>,
     /// Sorted by name.
     64 "namespaces" namespaces: Vec<super::NamespaceStatus>,
+    65 "slow_disks" slow_disks: Vec<super::SlowDisk>,
 }
 
 /// A section that the reader could not get.

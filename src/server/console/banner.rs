@@ -143,8 +143,12 @@ pub fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remar
     let health = ServerSummary::of(overview, server).health;
     let level = of_server(&overview.spaces, server.id).map_or(SpaceLevel::Ok, |it| it.level);
     let unreachable = overview.unreachable_servers.iter().find(|it| it.worker.server == server.id);
+    let has_slow_disk = overview.slow_disks.iter().any(|disk| disk.server == server.id);
     match (level, unreachable) {
         _ if !health.is_running() => Some((health.name(), Some(Warning))),
+        _ if has_slow_disk && status::slow_disks::blocks_writes(overview, server.id) => {
+            Some(("with a hung disk", Some(Critical)))
+        }
         (SpaceLevel::Hard, _) => Some(("full", Some(Critical))),
         (_, Some(server)) if affects_most_sidecars(server) => Some(("unreachable", Some(Critical))),
         (_, Some(server)) => {
@@ -152,6 +156,7 @@ pub fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remar
             Some(("partly unreachable", Some(if is_critical { Critical } else { Warning })))
         }
         (SpaceLevel::Soft | SpaceLevel::High, None) => Some(("low on space", Some(Warning))),
+        _ if has_slow_disk => Some(("with a slow disk", Some(Warning))),
         (SpaceLevel::Ok, None) => (health != ServerCondition::Up).then(|| (health.name(), None)),
     }
 }
@@ -168,9 +173,11 @@ fn metaservers(overview: &Overview) -> Tile {
         _ => (!status::is_in_etcd(overview)).then_some(("low on space", Some(Warning))),
     });
     let count = all.len().max(1);
-    let note = match count - 1 {
-        0 => "no standby".to_owned(),
-        standbys => format!("1 active, {standbys} standby"),
+    let witnesses = all.iter().filter(|it| status::is_witness(overview, it)).count();
+    let note = match ((count - 1).saturating_sub(witnesses), witnesses) {
+        (0, _) => "no standby".to_owned(),
+        (standbys, 0) => format!("1 active, {standbys} standby"),
+        (standbys, witnesses) => format!("1 active, {standbys} standby, {witnesses} witness"),
     };
     let tile = Tile::new(running_of(count - absent.clone().count(), count), note);
     tile.with_remarks(absent.map(|state| (state.name(), Some(Warning))).chain(space))

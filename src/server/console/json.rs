@@ -69,6 +69,7 @@ pub fn active(name: &str, overview: &Overview, events: &EventLog, now: i64) -> V
     for (index, metaserver) in status::metaservers(overview).iter().enumerate() {
         let host = hosts::metaserver_host_name(overview, metaserver);
         shown["metaservers"][index]["host"] = host.into();
+        shown["metaservers"][index]["witness"] = status::is_witness(overview, metaserver).into();
     }
     shown
 }

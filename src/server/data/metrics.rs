@@ -21,6 +21,7 @@ use super::activity::WorkerActivity;
 use super::client_usage::{self, ClientSlot, ClientUsage};
 use super::closed_primaries::ClosedPrimaries;
 use super::context::ServerContext;
+use super::storage::sync_timer::SyncTimer;
 use super::thread::WorkerDriver;
 use super::transaction_stats;
 use super::warmup::{self, Warmup};
@@ -45,7 +46,7 @@ pub struct WorkerMetrics {
     pub usage: ClientUsage,
     /// The time from the first batch that waits for the disk until it is durable. The worker's log
     /// thread writes it.
-    pub syncs: LatencyHistogram,
+    pub syncs: SyncTimer,
     watches: AtomicU64,
     replicated: AtomicU64,
     copied: AtomicU64,

@@ -38,6 +38,7 @@ use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::deployment::DeploymentSource;
 use crate::meta::monitoring::integrity::IntegrityReports;
+use crate::meta::monitoring::slow_disks::SlowDiskReports;
 use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::namespaces::NamespaceTracker;
@@ -82,6 +83,7 @@ pub struct MetaStatusSources {
     pub standbys: StandbyTracker,
     pub transactions: TransactionReports,
     pub integrity: IntegrityReports,
+    pub slow_disks: SlowDiskReports,
     pub activity: ActivityTracker,
     pub sidecars: SidecarRegistry,
     pub namespaces: NamespaceTracker,
@@ -105,6 +107,7 @@ impl MetaStatusSources {
         overview.channel_mismatches = self.sidecars.channel_mismatches();
         overview.namespaces = self.namespaces.status(&self.sidecars.namespace_activity());
         overview.integrity = self.integrity.by_server(false);
+        overview.slow_disks = self.slow_disks.current(clock::now());
         overview.evicted_keys = self.transactions.evicted_keys();
         self.activity.add_to(clock::now(), overview);
         self.deployment.add_to(overview);

@@ -441,6 +441,9 @@ impl FrameHandler for ServerMessageReader {
             ToMeta::Credentials(validity) => facts.certificates.on_report(server, link, validity),
             ToMeta::Transactions(report) => facts.transactions.on_report(link, *report),
             ToMeta::Integrity(report) => facts.integrity.on_report(link, (server, worker), *report),
+            ToMeta::SlowDisk(latency) => {
+                facts.slow_disks.on_report(clock::now(), (server, worker), latency)
+            }
             ToMeta::EvictedKeys(count) => facts.transactions.on_evicted_keys(link, count),
             ToMeta::Activity(report) => {
                 facts.activity.on_report(clock::now(), link, (server, worker), &report);

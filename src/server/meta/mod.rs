@@ -308,6 +308,7 @@ fn parts(
         endings: LastServerExits::default(),
         transactions: monitoring::transactions::TransactionReports::default(),
         integrity: monitoring::integrity::IntegrityReports::default(),
+        slow_disks: monitoring::slow_disks::SlowDiskReports::default(),
         activity: ActivityTracker::new(),
         deployment: monitoring::deployment::DeploymentSource::new(config),
         sidecars: sidecars::SidecarRegistry::default(),

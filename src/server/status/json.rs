@@ -145,6 +145,7 @@ pub fn overview(overview: &Overview) -> Value {
         "sidecars": Vec::from_iter(overview.sidecars.iter().map(|it| sidecar(it, certificates))),
         "namespaces": Vec::from_iter(overview.namespaces.iter().map(super::namespaces::json)),
         "unreachable_servers": super::reachability::json(overview),
+        "slow_disks": Vec::from_iter(overview.slow_disks.iter().map(super::slow_disks::json)),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),
         "obstacles": Vec::from_iter(overview.obstacles.iter().map(obstacles::json)),

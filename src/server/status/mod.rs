@@ -11,6 +11,7 @@ pub mod obstacles;
 pub mod reachability;
 mod servers;
 pub mod sidecars;
+pub mod slow_disks;
 mod tolerance;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,12 @@ pub use self::tolerance::{DeploymentRisk, ToleratedFailures};
 /// The remedy for an excessive clock skew.
 pub const CLOCK_SKEW_REMEDY: &str = "Synchronize the hosts' clocks with NTP. After a restart of \
                                      all processes, TTLs depend on them.";
+
+/// Whether a metaserver only votes.
+#[must_use]
+pub fn is_witness(overview: &Overview, metaserver: &MetaserverStatus) -> bool {
+    overview.majority.as_ref().is_some_and(|majority| majority.witnesses.contains(&metaserver.id))
+}
 
 /// Whether every key set is available and fully replicated.
 pub fn is_ready(status: &Status) -> bool {

@@ -4,6 +4,7 @@
 //! the content of a file is never executed.
 
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
@@ -264,7 +265,8 @@ impl Bundle {
     }
 
     fn add_archiver(&mut self, config: &ClusterConfig) -> Result<()> {
-        let defaults = "OPTIONS=\"--keep 7d\"\n".to_owned();
+        let metrics = archiver_metrics(config).map(|address| format!(" --metrics {address}"));
+        let defaults = format!("OPTIONS=\"--keep 7d{}\"\n", metrics.unwrap_or_default());
         let settings = ClientSettings { managed: String::new(), defaults };
         self.put_client(config, ARCHIVER_DIRECTORY, (IdentityRole::Admin, ARCHIVER), &settings)?;
         // A restore runs on the archive's host, with this client file.
@@ -279,6 +281,14 @@ impl Bundle {
         self.start("archiver".to_owned(), ARCHIVER_UNIT, "");
         Ok(())
     }
+}
+
+/// The port below the metaserver's, because those above belong to the servers. `None` if the
+/// metrics are restricted to one address or to HTTPS, which the archiver cannot follow.
+fn archiver_metrics(config: &ClusterConfig) -> Option<SocketAddr> {
+    let listen = config.metrics_listen()?.ip()?;
+    let is_open = listen.ip().is_unspecified() && config.metrics_credentials().is_none();
+    is_open.then_some(SocketAddr::new(listen.ip(), listen.port().checked_sub(1)?))
 }
 
 fn credential_files(config: &ClusterConfig, role: IdentityRole, name: &str) -> CredentialFiles {

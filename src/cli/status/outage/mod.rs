@@ -61,6 +61,8 @@ struct ProbedProcess {
     address: Address,
     /// A server that the metaserver starts.
     is_spawned: bool,
+    /// A metaserver that only votes.
+    is_witness: bool,
     outcome: ProbeOutcome,
 }
 

@@ -95,7 +95,12 @@ impl Prober {
             let identity = cluster.server_identity(id);
             servers.spawn_local(self.clone().probe(identity, Some(id.0), address));
         }
-        let (metaservers, mut servers) = (metaservers.join_all().await, servers.join_all().await);
+        let mut metaservers = metaservers.join_all().await;
+        for ProbeResult { process, .. } in &mut metaservers {
+            let mut listed = cluster.standbys().iter();
+            process.is_witness = listed.any(|it| Some(it.id) == process.id && it.is_witness);
+        }
+        let mut servers = servers.join_all().await;
         for ProbeResult { process, .. } in &mut servers {
             let mut listed = cluster.servers().iter();
             process.is_spawned = listed.any(|it| Some(it.id.0) == process.id && it.spawn);
@@ -171,7 +176,7 @@ impl Prober {
             Ok(Err(HandshakeError::TimedOut)) | Err(_) => ProbeOutcome::Silent,
             Ok(Err(error)) => ProbeOutcome::Failed(error.to_string()),
         };
-        let process = ProbedProcess { id, address, is_spawned: false, outcome };
+        let process = ProbedProcess { id, address, is_spawned: false, is_witness: false, outcome };
         ProbeResult { process, resolved, named, view }
     }
 

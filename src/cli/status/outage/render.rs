@@ -60,6 +60,7 @@ fn table(role: &'static str, serving: &'static str, processes: &[ProbedProcess])
     let row = |process: &ProbedProcess| {
         let note = match &process.outcome {
             ProbeOutcome::NotReady => "(it runs, but waits for a metaserver or is overloaded)",
+            ProbeOutcome::Standby if process.is_witness => "(witness)",
             _ => error(process).unwrap_or_default(),
         };
         let id = process.id.map_or("-".to_owned(), |id| id.to_string());

@@ -10,7 +10,7 @@ use super::*;
 fn outage(store: MetaserverStore, domain: &str, outcomes: [ProbeOutcome; 3]) -> Outage {
     let process = |(id, outcome): (u16, ProbeOutcome)| {
         let address = Address::parse(&format!("node-{id}{domain}:4701")).expect("an address");
-        ProbedProcess { id: Some(id), address, is_spawned: false, outcome }
+        ProbedProcess { id: Some(id), address, is_spawned: false, is_witness: false, outcome }
     };
     let metaservers = (1..).zip(outcomes).map(process).collect();
     let servers = (1..).zip([Serving, Silent]).map(process).collect();

@@ -11,7 +11,7 @@ use crate::message::{
     FEATURE_DAMAGED_LOGS, FEATURE_DISCOVERY, FEATURE_DISKS, FEATURE_FIELD_TTLS, FEATURE_FORMAT_2,
     FEATURE_FORMAT_3, FEATURE_LARGE_TRANSACTIONS, FEATURE_NAMESPACES, FEATURE_OBSTACLES,
     FEATURE_PROCESS_REPORTS, FEATURE_REPAIR, FEATURE_RESUMABLE_RESYNCS, FEATURE_SCRUB,
-    FormatStatus, PeerMessage, Registration, SidecarRequest, ToMeta,
+    FEATURE_SLOW_DISKS, FormatStatus, PeerMessage, Registration, SidecarRequest, ToMeta,
 };
 use crate::row::{FormatVersion, Row};
 
@@ -22,6 +22,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
     match message {
         ToMeta::NamespaceSizes(_) if features & FEATURE_NAMESPACES == 0 => None,
         ToMeta::FieldTtlsStored if features & FEATURE_FIELD_TTLS == 0 => None,
+        ToMeta::SlowDisk(_) if features & FEATURE_SLOW_DISKS == 0 => None,
         ToMeta::Process(_) if features & FEATURE_PROCESS_REPORTS == 0 => None,
         ToMeta::Integrity(_) | ToMeta::RepairImpossible(_) if features & FEATURE_SCRUB == 0 => None,
         ToMeta::CopyProgress(_)

@@ -30,6 +30,7 @@ mod settings;
 mod shortages;
 mod sidecars;
 mod sizes;
+mod slow_disks;
 mod transactions;
 
 const CREDENTIALS: CertificateValidity = CertificateValidity {
@@ -234,6 +235,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(losses::all());
     samples.extend(shortages::all());
     samples.extend(clock::all());
+    samples.extend(slow_disks::all());
     samples.extend(revisions::all());
     samples.extend(repairs::all());
     samples.extend(sizes::all());

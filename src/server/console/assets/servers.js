@@ -90,7 +90,7 @@ export function showServers(cluster) {
   render(byId("metaservers"), cluster.metaservers.map((it) => h("li", { key: it.metaserver },
     h("b", {}, `Metaserver ${it.metaserver}`),
     h("span", { title: it.address }, it.host ?? it.address),
-    state(METASERVER_TONES[it.state] ?? "warning", it.state),
+    state(METASERVER_TONES[it.state] ?? "warning", it.witness && it.state === "standby" ? "witness" : it.state),
     !it.address && h("span", { class: "faint" }, "not in cluster.toml"))));
 }
 

@@ -5,11 +5,12 @@
 use tandem_protocol::message::{
     BlockedKeySets, ChannelMismatch, ClusterDetails, Installation, MajorityStatus, MetaserverSpace,
     MetaserverStatus, NamespaceStatus, Obstacle, ProcessLocation, SettingsStatus, ShortageAction,
-    SidecarReport, SidecarStatus, TransactionReport, UnreachableServer, WorkerAddress,
+    SidecarReport, SidecarStatus, SlowDisk, TransactionReport, UnreachableServer, WorkerAddress,
 };
 use tandem_protocol::records::LostOps;
 use tandem_protocol::settings::NamespaceOptions;
 use tandem_protocol::status::ServerStatus;
+use tandem_protocol::time::Span;
 use tandem_protocol::types::{Op, ServerId};
 use tandem_replication::worker::harness::{configuration, member};
 
@@ -133,6 +134,10 @@ pub(super) fn cause(overview: &mut Overview, kind: ProblemKind, is_severe: bool)
         ProblemKind::Certificate => {
             overview.certificates = certificate(if is_severe { -3 } else { 3 });
         }
+        ProblemKind::SlowDisk => {
+            let latency = if is_severe { SlowDisk::HUNG_AFTER } else { Span::from_millis(120) };
+            overview.slow_disks = vec![SlowDisk { server: ServerId(2), latency }];
+        }
         ProblemKind::ClockSkew => {
             let owner = ClockOwner::ActiveMetaserver;
             overview.clock_skews = vec![ClockSkew { owner, ahead_ms: 600_000 }];
@@ -199,9 +204,11 @@ fn tile_of(banner: &Banner, kind: ProblemKind) -> Option<&Tile> {
         | Kind::RepairBlocked
         | Kind::Rebuilding
         | Kind::UnderReplicated => Some(&banner.key_sets),
-        Kind::HostDown | Kind::ServerDown | Kind::ServerSpace | Kind::ServerUnreachable => {
-            Some(&banner.servers)
-        }
+        Kind::HostDown
+        | Kind::ServerDown
+        | Kind::ServerSpace
+        | Kind::ServerUnreachable
+        | Kind::SlowDisk => Some(&banner.servers),
         Kind::StateLost
         | Kind::MetaserverSpace
         | Kind::MetaserverMissing
@@ -281,6 +288,27 @@ fn a_sidecar_whose_commands_fail_is_critical() {
     let (banner, _) = examine(&overview);
     assert_eq!(banner.health, Some(Critical));
     assert!(banner.headline.contains("server 2 on node-2 at 10.0.0.2:4702"), "{banner:?}");
+}
+
+#[test]
+fn hung_disks_are_critical_once_a_key_set_has_no_other() {
+    let mut overview = three_hosts();
+    for (id, health) in [(1, Warning), (2, Warning), (3, Critical)] {
+        overview.slow_disks.push(SlowDisk { server: ServerId(id), latency: SlowDisk::HUNG_AFTER });
+        assert_eq!(examine(&overview).0.health, Some(health), "up to server {id}");
+    }
+    let (banner, _) = examine(&overview);
+    assert_eq!(banner.headline, "The disk of server 2 on node-2 does not respond.");
+    assert_eq!(banner.servers.severity, Some(Critical));
+}
+
+#[test]
+fn a_witness_is_no_standby() {
+    let mut overview = three_hosts();
+    overview.majority = Some(MajorityStatus { voters: vec![1, 2, 3], witnesses: vec![3] });
+    let shown = crate::console::json::active("shop", &overview, &EventLog::default(), NOW);
+    assert_eq!(shown["tiles"]["metaservers"]["note"], "1 active, 1 standby, 1 witness");
+    assert_eq!(shown["metaservers"][2]["witness"], true);
 }
 
 #[test]

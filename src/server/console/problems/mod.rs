@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_protocol::message::{
-    ClockOwner, ClockSkew, Installation, MetaserverState, Overview, SetLoss,
+    ClockOwner, ClockSkew, Installation, MetaserverState, Overview, SetLoss, SlowDisk,
 };
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::status::ServerState;
@@ -39,7 +39,7 @@ use crate::status::{
     CLOCK_SKEW_REMEDY, CertificateStatusReport, DeploymentRisk, EMPTY_DISK_ADVICE, KeySetCondition,
     READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, ToleratedFailures, awaited_servers,
     expiry_warning, is_in_etcd, is_state_lost, is_under_replicated, last_backup, obstacles,
-    read_only_sets, unavailable_sets,
+    read_only_sets, slow_disks, unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -139,6 +139,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     found.extend(namespaces::find(overview));
     found.extend(servers::find(overview, &hosts));
     found.extend(reachability::find(overview));
+    found.extend(overview.slow_disks.iter().map(|disk| slow_disk(overview, disk)));
     found.extend(sidecars::find(overview, &hosts));
     found.extend(blocked_transactions(overview));
     found.extend(standbys(overview, &hosts));
@@ -441,6 +442,13 @@ fn certificates(overview: &Overview, now: i64) -> Vec<Problem> {
         }
     };
     days_by_remedy.into_iter().map(problem).collect()
+}
+
+fn slow_disk(overview: &Overview, disk: &SlowDisk) -> Problem {
+    let is_blocking = slow_disks::blocks_writes(overview, disk.server);
+    let new = if is_blocking { Problem::critical } else { Problem::warning };
+    let summary = format!("{}.", slow_disks::describe(overview, disk));
+    new(ProblemKind::SlowDisk, format!("disk-{}", disk.server.0), summary, slow_disks::remedy(disk))
 }
 
 fn clock_skew(skew: &ClockSkew) -> Option<Problem> {

@@ -37,6 +37,7 @@ use super::super::settings;
 use super::super::thread::WorkerDriver;
 use super::super::transaction_stats;
 use super::accept::PeerReader;
+use super::disk_report;
 use super::failures::DialFailures;
 use super::process_report::ProcessReporter;
 use super::unreachable;
@@ -173,6 +174,7 @@ pub async fn maintain_control_link(
                     reason = connection.clone().run(reader) => reason,
                     reason = report_credentials(&connection, &context, worker) => reason,
                     reason = process_reporter.repeat(&driver) => reason,
+                    reason = disk_report::repeat(&driver) => reason,
                     () = until_silent(&driver, &heard, registration_timeout), if has_standbys => {
                         let doubled = registration_timeout.scaled(2, 1);
                         registration_timeout = doubled.min(REGISTRATION_TIMEOUT_MAX);

@@ -12,6 +12,7 @@ pub mod bulk;
 pub mod calls;
 pub mod delivery_times;
 pub mod dial;
+mod disk_report;
 mod failures;
 mod process_report;
 mod unreachable;

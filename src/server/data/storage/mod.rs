@@ -17,5 +17,6 @@ mod pool;
 pub mod reclaim;
 pub mod recovery;
 pub(super) mod remains;
+pub mod sync_timer;
 pub mod usage;
 pub mod writer;

@@ -33,7 +33,7 @@ use tandem_protocol::types::Incarnation;
 use tokio::sync::mpsc as queue;
 
 use super::pool::ThreadPool;
-use crate::metrics::LatencyHistogram;
+use super::sync_timer::SyncTimer;
 
 /// The delay before retrying work that failed on a full disk.
 pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
@@ -96,7 +96,7 @@ impl DiskThreads {
         base: Arc<dyn BaseStore>,
         events: queue::UnboundedSender<DiskEvent>,
         hold_max: Duration,
-        syncs: LatencyHistogram,
+        syncs: SyncTimer,
     ) -> Result<DiskThreads> {
         let (work, inbox) = mpsc::channel();
         let (merges, awaited) = mpsc::channel();
@@ -241,7 +241,7 @@ struct WalWriter {
     /// The first task in `waiting` failed because the disk is full.
     full: bool,
     /// The latency of batches.
-    syncs: LatencyHistogram,
+    syncs: SyncTimer,
     /// Shared with `DiskThreads`.
     can_cut: Arc<AtomicBool>,
     /// The time of the last attempt to preallocate a missing next file.
@@ -274,13 +274,12 @@ impl WalWriter {
                 std::thread::sleep(held);
                 self.waiting.extend(inbox.try_iter());
             }
-            let begun = clock::now();
-            let events = match self.work() {
+            self.syncs.start(clock::now());
+            let outcome = self.work();
+            self.syncs.stop(clock::now(), matches!(outcome, Ok(Some(_))));
+            let events = match outcome {
                 Ok(None) => continue,
-                Ok(Some(number)) => {
-                    self.syncs.record(clock::now().since(begun));
-                    DiskEvent::Synced(number)
-                }
+                Ok(Some(number)) => DiskEvent::Synced(number),
                 Err(error) => DiskEvent::Failed(error),
             };
             let over = matches!(events, DiskEvent::Failed(_));

@@ -10,5 +10,6 @@ mod history;
 pub(super) mod http;
 pub(super) mod integrity;
 mod sidecars;
+pub(super) mod slow_disks;
 pub(super) mod standbys;
 pub(super) mod transactions;

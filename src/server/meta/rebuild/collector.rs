@@ -172,6 +172,7 @@ impl RebuildReportCollector {
             | ToMeta::Location(_)
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::SlowDisk(_)
             | ToMeta::Integrity(_)
             | ToMeta::RepairImpossible(_)
             | ToMeta::CopyProgress(_)

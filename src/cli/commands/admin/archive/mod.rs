@@ -48,7 +48,7 @@ pub struct Args {
     /// retention period [default: the space on the disk]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_size: Option<u64>,
-    /// Serve /metrics, /livez and /readyz over HTTP, such as on 0.0.0.0:9720 [default: off]
+    /// Serve /metrics, /livez and /readyz over HTTP, such as on 0.0.0.0:9699 [default: off]
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
 }

@@ -1,0 +1,44 @@
+//! The servers whose disks are slow or hang (rule 16).
+
+use serde_json::{Value, json};
+use tandem_protocol::message::{Overview, SlowDisk};
+use tandem_protocol::status::SetStatus;
+use tandem_protocol::types::ServerId;
+
+use super::hosts::server_name;
+
+/// The sentence about a disk, without its period.
+#[must_use]
+pub fn describe(overview: &Overview, disk: &SlowDisk) -> String {
+    let (name, ms) = (server_name(overview, disk.server), disk.latency.as_millis());
+    if disk.is_hung() {
+        format!("The disk of server {name} does not respond. A sync has taken {} s", ms / 1_000)
+    } else {
+        format!("The disk of server {name} is slow. A sync takes {ms} ms")
+    }
+}
+
+#[must_use]
+pub fn remedy(disk: &SlowDisk) -> String {
+    format!(
+        "Check the disk, and what else writes to it. If the other disks are fast, run `tandem \
+         admin drain {}`.",
+        disk.server.0
+    )
+}
+
+/// Whether `server` has a key set whose disks all hang, so that no failover can help.
+#[must_use]
+pub fn blocks_writes(overview: &Overview, server: ServerId) -> bool {
+    let is_hung = |id| overview.slow_disks.iter().any(|disk| disk.server == id && disk.is_hung());
+    let is_blocked = |set: &SetStatus| {
+        let members = || set.configuration.iter().flat_map(|it| it.members()).map(|it| it.server);
+        members().any(|member| member == server) && members().all(is_hung)
+    };
+    overview.status.sets.iter().any(is_blocked)
+}
+
+#[must_use]
+pub fn json(disk: &SlowDisk) -> Value {
+    json!({ "server": disk.server.0, "sync_ms": disk.latency.as_millis(), "hung": disk.is_hung() })
+}
