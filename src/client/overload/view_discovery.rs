@@ -181,7 +181,8 @@ impl ViewDiscovery {
                 // An established link goes first, because sessions keep dialling a dead server.
                 if let Some(cursor) = self.next_endpoint(pool, |it| self.is_queryable(pool, it)) {
                     self.cursor = cursor;
-                    self.throttle.next_query = now + timeouts.answer;
+                    // The link may be that of the dead server. Each link gets only one query.
+                    self.throttle.next_query = now + timeouts.answer.min(POLICY.hedge_max);
                 } else if let Some(cursor) = self.next_endpoint(pool, |it| !pool.is_up(it)) {
                     self.cursor = cursor;
                 } else if self.has_view && now < last_query + timeouts.link {
@@ -402,7 +403,7 @@ mod tests {
             harness.poll(at(10_000), overload);
             assert_eq!(harness.queries, 1, "{overload:?}");
             // That server is silent too.
-            harness.search(10_001..11_001, overload);
+            harness.search(10_001..10_401, overload);
             assert_eq!((harness.queries, harness.transport.dials), (2, 4), "{overload:?}");
         }
     }
