@@ -25,8 +25,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The causes of `ClusterRefusal::Busy` for a settings request.
-const NO_SETTINGS: &str = "the metaserver refused the request: it is waiting for the servers, has \
-                           lost its state, or is overloaded; run `tandem status`";
+const NO_SETTINGS: &str = "the metaserver refused the request: it is waiting for the servers' \
+                           settings, or is overloaded; run `tandem status`";
 
 /// Sends `request`, and blocks until the reply arrives or `timeout` expires.
 pub fn request(
@@ -126,7 +126,8 @@ fn explain(refusal: ClusterRefusal) -> String {
                 .to_owned()
         }
         ClusterRefusal::Unborn => {
-            "the cluster is not created yet; the metaserver is waiting for the servers to register"
+            "the cluster is not created yet; the metaserver is waiting for the servers to \
+             register, or has lost its state (`tandem status` says which)"
                 .to_owned()
         }
         ClusterRefusal::TooLarge => "the request is too large to send".to_owned(),

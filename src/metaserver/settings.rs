@@ -154,6 +154,9 @@ impl SettingsSync {
                 let next = with_revoked(&current, id, details, unix_seconds.cast_signed());
                 next.map(|next| (next, SettingsChangeSource::Revoke))
             }
+            SettingsRequest::Namespace(_) if !cx.ledger.cluster().initialized => {
+                return ClusterAnswer::Refused(ClusterRefusal::Unborn);
+            }
             SettingsRequest::Namespace(_) if current.format < FormatVersion::V3 => {
                 return ClusterAnswer::Refused(ClusterRefusal::FormatNotFinalized);
             }

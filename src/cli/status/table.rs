@@ -59,7 +59,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     }
     for disk in &overview.slow_disks {
         let summary = slow_disks::describe(overview, disk);
-        let _ = writeln!(text, "SLOW: {summary}. {}", slow_disks::remedy(disk));
+        let _ = writeln!(text, "SLOW: {summary}. {}", slow_disks::remedy(overview, disk));
     }
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();

@@ -9,7 +9,7 @@ use crate::types::ServerId;
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SlowDisk {
     pub server: ServerId,
-    /// The mean of the recent syncs, or the duration of a sync that has not returned.
+    /// The median of the latest syncs, or the duration of a sync that has not returned.
     pub latency: Span,
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
-use tandem_protocol::message::{MetaserverState, Overview};
+use tandem_protocol::message::{MetaserverState, Overview, SlowDisk};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::status::ServerStatus;
 
@@ -143,10 +143,10 @@ pub fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remar
     let health = ServerSummary::of(overview, server).health;
     let level = of_server(&overview.spaces, server.id).map_or(SpaceLevel::Ok, |it| it.level);
     let unreachable = overview.unreachable_servers.iter().find(|it| it.worker.server == server.id);
-    let has_slow_disk = overview.slow_disks.iter().any(|disk| disk.server == server.id);
+    let slow_disk = overview.slow_disks.iter().find(|disk| disk.server == server.id);
     match (level, unreachable) {
         _ if !health.is_running() => Some((health.name(), Some(Warning))),
-        _ if has_slow_disk && status::slow_disks::blocks_writes(overview, server.id) => {
+        _ if slow_disk.is_some() && status::slow_disks::blocks_writes(overview, server.id) => {
             Some(("with a hung disk", Some(Critical)))
         }
         (SpaceLevel::Hard, _) => Some(("full", Some(Critical))),
@@ -156,7 +156,8 @@ pub fn server_remark(overview: &Overview, server: &ServerStatus) -> Option<Remar
             Some(("partly unreachable", Some(if is_critical { Critical } else { Warning })))
         }
         (SpaceLevel::Soft | SpaceLevel::High, None) => Some(("low on space", Some(Warning))),
-        _ if has_slow_disk => Some(("with a slow disk", Some(Warning))),
+        _ if slow_disk.is_some_and(SlowDisk::is_hung) => Some(("with a hung disk", Some(Warning))),
+        _ if slow_disk.is_some() => Some(("with a slow disk", Some(Warning))),
         (SpaceLevel::Ok, None) => (health != ServerCondition::Up).then(|| (health.name(), None)),
     }
 }

@@ -18,13 +18,19 @@ pub fn describe(overview: &Overview, disk: &SlowDisk) -> String {
     }
 }
 
+/// Suggests a drain only if the server has replicas, and the other servers are enough for them.
 #[must_use]
-pub fn remedy(disk: &SlowDisk) -> String {
-    format!(
-        "Check the disk, and what else writes to it. If the other disks are fast, run `tandem \
-         admin drain {}`.",
-        disk.server.0
-    )
+pub fn remedy(overview: &Overview, disk: &SlowDisk) -> String {
+    let servers = &overview.status.servers;
+    let mut own = servers.iter().filter(|server| server.id == disk.server);
+    let has_replicas = own.any(|it| [it.primary_of, it.secondary_of, it.learner_of] != [0; 3]);
+    let replicas = overview.cluster_details.as_ref().map(|cluster| usize::from(cluster.replicas));
+    let check = "Check the disk, and what else writes to it.";
+    if has_replicas && replicas.is_some_and(|replicas| replicas < servers.len()) {
+        format!("{check} If the other disks are fast, run `tandem admin drain {}`.", disk.server.0)
+    } else {
+        check.to_owned()
+    }
 }
 
 /// Whether `server` has a key set whose disks all hang, so that no failover can help.

@@ -77,6 +77,8 @@ fn check_rebuild(plan: &ClusterSpec) {
     cluster.start_meta().expect("the binary starts");
     until_logged(&cluster, 3, &["continuing without this metaserver", "rebuild"]);
     until_logged(&cluster, 1, &["this metaserver's state is empty", "rebuild"]);
+    let refusal = cluster.run_json(&["namespace", "create", "shop"]).assert_code(5).text();
+    assert!(refusal.contains("has lost its state"), "{refusal}");
     until_progress(&load, 200);
     cluster.kill(Role::Meta).expect("a running metaserver");
     let (code, printed) = rebuild(&cluster, &[]);

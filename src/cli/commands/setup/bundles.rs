@@ -265,9 +265,11 @@ impl Bundle {
     }
 
     fn add_archiver(&mut self, config: &ClusterConfig) -> Result<()> {
-        let metrics = archiver_metrics(config).map(|address| format!(" --metrics {address}"));
-        let defaults = format!("OPTIONS=\"--keep 7d{}\"\n", metrics.unwrap_or_default());
-        let settings = ClientSettings { managed: String::new(), defaults };
+        let metrics = archiver_metrics(config).map(|address| format!("--metrics={address}"));
+        let settings = ClientSettings {
+            managed: format!("METRICS={}\n", metrics.unwrap_or_default()),
+            defaults: "OPTIONS=\"--keep 7d\"\n".to_owned(),
+        };
         self.put_client(config, ARCHIVER_DIRECTORY, (IdentityRole::Admin, ARCHIVER), &settings)?;
         // A restore runs on the archive's host, with this client file.
         let files = credential_files(config, IdentityRole::Admin, ARCHIVER);

@@ -45,7 +45,8 @@ impl Outage {
         if !silent.is_empty() {
             steps.push(format!(
                 "If a metaserver runs already, it may be active: check that this host reaches its \
-                 client port over UDP ({}). If it hangs, read its log and restart it.",
+                 client port over UDP ({}). If it hangs, check its disk and its log, and \
+                 restart it.",
                 addresses(&silent)
             ));
         }
@@ -60,9 +61,10 @@ impl Outage {
             steps.push(format!("A new cluster starts only when all {all} metaservers run."));
         }
         if self.cause() == OutageCause::NoneElected {
-            let logs = "If no metaserver is active after 10 s, read their logs, which say why. If \
-                        one is unreachable, check that they reach each other on their `listen` \
-                        ports (UDP).";
+            let logs = "If no metaserver is active after 10 s, read their logs, which say why. A \
+                        metaserver cannot vote while its disk hangs or is full. If one is \
+                        unreachable, check that they reach each other on their `listen` ports \
+                        (UDP).";
             let lost = "If the logs say that most metaservers have lost their state, as after a \
                         start with an empty disk, no election can succeed: see \
                         docs/runbook.md#the-metaservers-state-is-lost.";

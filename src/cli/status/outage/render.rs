@@ -73,13 +73,17 @@ fn table(role: &'static str, serving: &'static str, processes: &[ProbedProcess])
 
 fn list(role: &str, serving: &'static str, processes: &[ProbedProcess]) -> Value {
     let entry = |process: &ProbedProcess| {
-        json!({
+        let mut entry = json!({
             role: process.id,
             "host": process.host(),
             "address": process.address.to_string(),
             "state": state(process, serving),
             "error": error(process),
-        })
+        });
+        if process.is_witness {
+            entry["witness"] = true.into();
+        }
+        entry
     };
     processes.iter().map(entry).collect()
 }

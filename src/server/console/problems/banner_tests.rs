@@ -300,6 +300,20 @@ fn hung_disks_are_critical_once_a_key_set_has_no_other() {
     let (banner, _) = examine(&overview);
     assert_eq!(banner.headline, "The disk of server 2 on node-2 does not respond.");
     assert_eq!(banner.servers.severity, Some(Critical));
+    assert_eq!(banner.servers.note, "3 with a hung disk");
+}
+
+#[test]
+fn a_drain_is_suggested_only_if_other_servers_can_take_the_replicas() {
+    for (replicas, primary_of, is_suggested) in [(2, 1, true), (3, 1, false), (2, 0, false)] {
+        let mut overview = three_hosts();
+        details(&mut overview).replicas = replicas;
+        let server = &mut overview.status.servers[0];
+        (server.primary_of, server.secondary_of) = (primary_of, 0);
+        let disk = SlowDisk { server: server.id, latency: SlowDisk::HUNG_AFTER };
+        let remedy = crate::status::slow_disks::remedy(&overview, &disk);
+        assert_eq!(remedy.contains("admin drain 2"), is_suggested, "{remedy}");
+    }
 }
 
 #[test]

@@ -448,7 +448,8 @@ fn slow_disk(overview: &Overview, disk: &SlowDisk) -> Problem {
     let is_blocking = slow_disks::blocks_writes(overview, disk.server);
     let new = if is_blocking { Problem::critical } else { Problem::warning };
     let summary = format!("{}.", slow_disks::describe(overview, disk));
-    new(ProblemKind::SlowDisk, format!("disk-{}", disk.server.0), summary, slow_disks::remedy(disk))
+    let remedy = slow_disks::remedy(overview, disk);
+    new(ProblemKind::SlowDisk, format!("disk-{}", disk.server.0), summary, remedy)
 }
 
 fn clock_skew(skew: &ClockSkew) -> Option<Problem> {

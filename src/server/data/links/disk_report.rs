@@ -4,15 +4,13 @@ use tandem_net::CloseReason;
 use tandem_os::clock;
 use tandem_protocol::message::{SlowDisk, ToMeta};
 
-use super::super::storage::sync_timer::SlowDiskDetector;
 use super::super::thread::WorkerDriver;
 
 /// Never returns. The caller drops this future when the link ends.
 pub(super) async fn repeat(driver: &WorkerDriver) -> CloseReason {
-    let mut detector = SlowDiskDetector::default();
     loop {
         driver.with(|_, runtime| {
-            if let Some(latency) = detector.sample(clock::now(), &runtime.metrics.syncs) {
+            if let Some(latency) = runtime.metrics.syncs.high_latency(clock::now()) {
                 runtime.send_meta(&ToMeta::SlowDisk(latency), false);
             }
         });

@@ -49,7 +49,7 @@ pub struct Args {
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_size: Option<u64>,
     /// Serve /metrics, /livez and /readyz over HTTP, such as on 0.0.0.0:9699 [default: off]
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "IP:PORT", overrides_with = "metrics")]
     metrics: Option<SocketAddr>,
 }
 
