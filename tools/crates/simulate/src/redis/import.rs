@@ -216,9 +216,10 @@ async fn take_over(
             stream.feed(&source.stream.as_bytes()[fed..], now_ms())?;
             fed = source.stream.len();
         }
-        match stream.oldest_received_ms() {
-            Some(_) => applier.apply(0, &|_| true, &mut stream).await?,
-            None => sleep(IDLE_INTERVAL).await,
+        if stream.has_units() {
+            applier.apply(0, &|_| true, &mut stream).await?;
+        } else {
+            sleep(IDLE_INTERVAL).await;
         }
         let keys = Vec::from_iter(source.borrow().lists.keys().cloned());
         if evictions.chance(EVICTION_PPM)
