@@ -50,6 +50,12 @@ impl ClusterStateRef<'_> {
         self.now < self.detector.grace_ends()
     }
 
+    /// Whether this metaserver is empty, although servers have data. They ignore it, and a rebuild
+    /// replaces its state.
+    pub(crate) fn is_state_lost(&self) -> bool {
+        self.registry.has_refused_as_empty() && !self.ledger.cluster().initialized
+    }
+
     /// Whether `member` is suspected. A member that is proven dead is not.
     pub(crate) fn is_suspected(&self, member: Member) -> bool {
         self.detector.is_suspected(self.ledger, member)

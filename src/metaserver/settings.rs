@@ -141,6 +141,9 @@ impl SettingsSync {
         };
         let change = match request {
             SettingsRequest::Show => Ok((current.clone(), SettingsChangeSource::Apply)),
+            _ if cx.state().is_state_lost() => {
+                return ClusterAnswer::Refused(ClusterRefusal::Unborn);
+            }
             SettingsRequest::Apply { expected, settings } => {
                 let next = current.with_settings(settings.normalized());
                 if next != current && expected != current.version {

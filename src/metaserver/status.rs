@@ -60,8 +60,7 @@ impl StatusReporter<'_> {
         let cluster = ClusterDetails {
             replicas,
             is_everywhere: crate::replication::is_everywhere(state.options, state.ledger),
-            is_state_lost: state.registry.has_refused_as_empty()
-                && !state.ledger.cluster().initialized,
+            is_state_lost: state.is_state_lost(),
             min_write_copies,
             ..ClusterDetails::default()
         };

@@ -77,8 +77,16 @@ fn check_rebuild(plan: &ClusterSpec) {
     cluster.start_meta().expect("the binary starts");
     until_logged(&cluster, 3, &["continuing without this metaserver", "rebuild"]);
     until_logged(&cluster, 1, &["this metaserver's state is empty", "rebuild"]);
-    let refusal = cluster.run_json(&["namespace", "create", "shop"]).assert_code(5).text();
-    assert!(refusal.contains("has lost its state"), "{refusal}");
+    // No server would learn of a change, and the rebuild would discard it.
+    let certificate = "ab".repeat(32);
+    for change in [
+        &["namespace", "create", "shop"][..],
+        &["admin", "config", "apply"],
+        &["admin", "revoke", "--id", &certificate],
+    ] {
+        let refusal = cluster.run_json(change).assert_code(5).text();
+        assert!(refusal.contains("has lost its state"), "{change:?}: {refusal}");
+    }
     until_progress(&load, 200);
     cluster.kill(Role::Meta).expect("a running metaserver");
     let (code, printed) = rebuild(&cluster, &[]);
