@@ -81,7 +81,7 @@ async fn apply_appends(applier: &mut StreamApplier, before: &str, after: &str) {
     for line in [before.to_owned()].into_iter().chain(appends).chain([after.to_owned()]) {
         stream.feed(line.as_bytes(), 0).expect("it is a command");
     }
-    while stream.oldest_received_ms().is_some() {
+    while stream.has_units() {
         applier.apply(0, &|_| true, &mut stream).await.expect("it is alone");
     }
 }
