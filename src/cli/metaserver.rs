@@ -126,8 +126,8 @@ fn explain(refusal: ClusterRefusal) -> String {
                 .to_owned()
         }
         ClusterRefusal::Unborn => {
-            "the cluster is not created yet; the metaserver is waiting for the servers to \
-             register, or has lost its state (`tandem status` says which)"
+            "the metaserver has lost its state, or is waiting for the servers of a new cluster to \
+             register (`tandem status` says which)"
                 .to_owned()
         }
         ClusterRefusal::TooLarge => "the request is too large to send".to_owned(),

@@ -141,9 +141,6 @@ impl SettingsSync {
         };
         let change = match request {
             SettingsRequest::Show => Ok((current.clone(), SettingsChangeSource::Apply)),
-            _ if cx.state().is_state_lost() => {
-                return ClusterAnswer::Refused(ClusterRefusal::Unborn);
-            }
             SettingsRequest::Apply { expected, settings } => {
                 let next = current.with_settings(settings.normalized());
                 if next != current && expected != current.version {
@@ -156,9 +153,6 @@ impl SettingsSync {
                 let unix_seconds = cx.options.unix_ms(cx.now) / 1_000;
                 let next = with_revoked(&current, id, details, unix_seconds.cast_signed());
                 next.map(|next| (next, SettingsChangeSource::Revoke))
-            }
-            SettingsRequest::Namespace(_) if !cx.ledger.cluster().initialized => {
-                return ClusterAnswer::Refused(ClusterRefusal::Unborn);
             }
             SettingsRequest::Namespace(_) if current.format < FormatVersion::V3 => {
                 return ClusterAnswer::Refused(ClusterRefusal::FormatNotFinalized);

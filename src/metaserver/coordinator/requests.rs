@@ -121,6 +121,7 @@ impl MetaServer {
             }
 
             _ if self.stop.is_some() => refuse(ClusterRefusal::Stopping),
+            _ if would_mislead(cx.state(), &request) => refuse(ClusterRefusal::Unborn),
             ClusterRequest::Settings(request) => {
                 let answer = self.settings.on_request(cx, request, &self.placement);
                 self.apply_changed_settings();
@@ -192,7 +193,10 @@ impl MetaServer {
             ElasticRequest::Plan(command) => {
                 self.placement.dry_run(cx.state(), &self.repair, command)
             }
-            ElasticRequest::Rebalance => self.placement.rebalance(cx, &self.repair),
+            ElasticRequest::Rebalance => {
+                self.repair.on_rebalance(now);
+                self.placement.rebalance(cx, &self.repair)
+            }
             ElasticRequest::Cancel => {
                 self.placement.cancel_rebalance();
                 ClusterAnswer::Noted
@@ -255,4 +259,22 @@ impl MetaServer {
             is_disk_full: self.ledger.is_disk_full(),
         }
     }
+}
+
+/// Whether the reply could be false because this metaserver is empty. Servers with data ignore it,
+/// and a rebuild discards its state. Until a server registers, it cannot tell whether they exist.
+fn would_mislead(state: ClusterStateRef, request: &ClusterRequest) -> bool {
+    let is_empty = !state.ledger.cluster().initialized;
+    state.is_state_lost()
+        || match request {
+            ClusterRequest::Settings(
+                SettingsRequest::Revoke { .. } | SettingsRequest::Namespace(_),
+            ) => is_empty,
+            ClusterRequest::Settings(SettingsRequest::Apply { .. })
+            | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetMembership { .. } => {
+                is_empty && state.ledger.servers().next().is_none()
+            }
+            _ => false,
+        }
 }

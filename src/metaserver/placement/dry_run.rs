@@ -67,15 +67,17 @@ impl Placement {
         ClusterAnswer::Plan(moves.collect())
     }
 
-    /// A new rebalance also moves the key sets that an administrator has placed.
+    /// A new rebalance also moves the key sets that an administrator has placed, and retries
+    /// the servers between which a copy has stalled.
     pub(crate) fn plan_new_rebalance(
         &self,
         state: ClusterStateRef,
         repair: &Repair,
     ) -> ClusterAnswer {
-        let mut ledger = state.ledger.clone();
+        let (mut ledger, mut repair) = (state.ledger.clone(), repair.clone());
         ledger.release_placed();
-        self.dry_run(ClusterStateRef { ledger: &ledger, ..state }, repair, MoveCommand::Rebalance)
+        repair.on_rebalance(state.now);
+        self.dry_run(ClusterStateRef { ledger: &ledger, ..state }, &repair, MoveCommand::Rebalance)
     }
 
     /// Makes all target changes at once that real passes would make over time.

@@ -69,6 +69,13 @@ impl StalledLinks {
         self.stalls.remove(&pair);
     }
 
+    /// Lets optional moves try every pair again.
+    pub(super) fn end_backoffs(&mut self, now: Time) {
+        for stall in self.stalls.values_mut() {
+            stall.avoided_until = stall.avoided_until.min(now);
+        }
+    }
+
     /// Whether any copy between the pair has made progress in the last `period`.
     pub(super) fn has_progressed(&self, now: Time, pair: ServerPair, period: Span) -> bool {
         self.last_progress.get(&pair).is_some_and(|&at| now.since(at) < period)

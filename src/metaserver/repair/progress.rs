@@ -197,6 +197,11 @@ impl Repair {
         }
     }
 
+    /// An administrator requests a rebalance, and may have removed the cause of the stalls.
+    pub(crate) fn on_rebalance(&mut self, now: Time) {
+        self.links.end_backoffs(now);
+    }
+
     /// `member` cannot connect to `peer`.
     pub(crate) fn on_peer_unreachable(
         &mut self,

@@ -2,7 +2,9 @@
 //! makes progress is left alone (rules 80 and 81).
 //! Method: fake servers whose copies to some learners never finish, or that are full or cut off.
 
-use tandem_protocol::message::{Obstacle, ReplicaActivity, ReplicaHeartbeat};
+use tandem_protocol::message::{
+    ElasticRequest, MoveCommand, Obstacle, ReplicaActivity, ReplicaHeartbeat,
+};
 use tandem_protocol::space::DataSize;
 
 use super::sizes::holders;
@@ -342,4 +344,26 @@ fn a_lower_replica_count_drops_the_primary_that_the_metaserver_misses() {
     cluster.ask(ClusterRequest::SetCopies { copies: 2 });
     cluster.run(cluster.settings.stall_timeout().scaled(2, 1));
     assert_eq!(holders(&mut cluster, 0), [2, 3]);
+}
+
+#[test]
+fn a_rebalance_tries_a_link_again_that_has_stalled() {
+    let mut cluster = MetaHarness::initialized(settings(3, 12, 2));
+    cut(&mut cluster, 1, 3);
+    cluster.run(cluster.settings.stall_timeout() + SECOND);
+    cluster.until("all key sets are settled", is_settled);
+    for server in [1, 3] {
+        cluster.fake(server).misses.clear();
+        cluster.fake(server).stalled_learners.clear();
+    }
+    let is_balanced = |cluster: &mut MetaHarness| {
+        cluster.status().servers.iter().all(|it| it.primary_of + it.secondary_of == 8)
+    };
+    cluster.run(SECOND.scaled(5, 1));
+    assert!(!is_balanced(&mut cluster), "balancing avoids the link");
+    let plan = cluster.ask(ClusterRequest::Elastic(ElasticRequest::Plan(MoveCommand::Rebalance)));
+    assert!(matches!(&plan, ClusterAnswer::Plan(moves) if !moves.is_empty()), "{plan:?}");
+    cluster.ask(ClusterRequest::Elastic(ElasticRequest::Rebalance));
+    cluster.run(SECOND.scaled(30, 1));
+    assert!(is_balanced(&mut cluster), "{:?}", cluster.status().servers);
 }

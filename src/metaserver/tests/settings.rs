@@ -215,3 +215,11 @@ fn only_expired_certificates_make_room_in_a_full_revocation_list() {
     let refused = ClusterRefusal::Settings(SettingsError::TooManyRevocations);
     assert_eq!(revoke(&mut cluster, 2, None), ClusterAnswer::Refused(refused));
 }
+
+#[test]
+fn an_empty_metaserver_promises_nothing_before_a_server_has_registered() {
+    let mut cluster = MetaHarness::empty(settings(3, 4, 2));
+    let refused = ClusterAnswer::Refused(ClusterRefusal::Unborn);
+    assert_eq!(revoke(&mut cluster, 1, None), refused);
+    assert_eq!(cluster.ask(ClusterRequest::Drain { server: ServerId(2), drained: true }), refused);
+}

@@ -22,6 +22,9 @@ const QUEUED_BYTES_MAX: u64 = 1 << 20;
 /// Allows for a new primary whose clock is behind.
 const CLOCK_MARGIN_MS: i64 = 60_000;
 
+/// Ten lookups of the source's offset.
+const SAMPLE_AGE_MAX_MS: i64 = 5_000;
+
 const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 pub struct ShardFollower {
@@ -43,7 +46,7 @@ pub struct ShardFollower {
 /// How far a shard is behind its source.
 pub struct ShardLag {
     pub is_connected: bool,
-    /// Until the source has reported its offset, the lag covers only what has been received.
+    /// Unless the source has recently reported its offset, the lag covers only what has arrived.
     pub is_measured: bool,
     pub bytes: u64,
     pub time: Duration,
@@ -130,10 +133,15 @@ impl ShardFollower {
     pub fn lag(&self) -> ShardLag {
         let link = self.link.lock();
         let head = link.sample.map_or(0, |sample| sample.offset).max(link.received.offset);
-        let waited_ms = self.stream.oldest_received_ms().map_or(0, |at| wall_ms() - at);
+        // The source had these writes at the time of the sample, but they have not arrived.
+        let missing = self.awaited.filter(|sample| sample.offset.min(head) > link.received.offset);
+        let oldest_ms =
+            self.stream.oldest_received_ms().or_else(|| link.spool.oldest_received_ms());
+        let now_ms = wall_ms();
+        let waited_ms = oldest_ms.or(missing.map(|it| it.time_ms)).map_or(0, |at| now_ms - at);
         ShardLag {
             is_connected: link.is_connected,
-            is_measured: link.sample.is_some(),
+            is_measured: link.sample.is_some_and(|it| now_ms - it.time_ms <= SAMPLE_AGE_MAX_MS),
             bytes: head.saturating_sub(self.applied_offset),
             time: Duration::from_millis(waited_ms.try_into().unwrap_or(0)),
         }
@@ -161,8 +169,8 @@ impl ShardFollower {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an importer is not in sync before the source has reported its offset.
-    //! Method: the status of shards that have applied all that their links have received.
+    //! Goal: an importer is in sync only if it knows that no write of the source has waited long.
+    //! Method: the lag of shards with handwritten samples and spools.
 
     use tandem_backup::remote::clock::ServerClock;
     use tandem_backup::remote::url::RedisUrl;
@@ -175,24 +183,45 @@ mod tests {
 
     const APPLIED: u64 = 100;
 
-    /// The status of one shard for each offset that was sampled, or was not.
+    /// A shard whose source has just reported this offset, or has not.
+    fn follower(sample: Option<u64>) -> ShardFollower {
+        let url = RedisUrl::parse("redis://source").ok().flatten().expect("a valid URL");
+        let link = ShardLink {
+            primary: SourcePrimary { url, slots: None },
+            is_connected: true,
+            spool: StreamSpool::default(),
+            received: StreamHead { replication_id: "id".to_owned(), offset: APPLIED },
+            clock: ServerClock::default(),
+            sample: sample.map(|offset| SourceSample { offset, time_ms: wall_ms() }),
+        };
+        let applied = StreamPosition { offset: APPLIED, database: 0 };
+        let from = ShardPosition { slots: None, replication_id: "id".to_owned(), applied };
+        ShardFollower::new(0, Arc::new(Mutex::new(link)), &from)
+    }
+
     fn status(samples: &[Option<u64>]) -> StreamStatus {
         let mut status = StreamStatus::default();
-        for (index, sample) in samples.iter().enumerate() {
-            let url = RedisUrl::parse("redis://source").ok().flatten().expect("a valid URL");
-            let link = ShardLink {
-                primary: SourcePrimary { url, slots: None },
-                is_connected: true,
-                spool: StreamSpool::default(),
-                received: StreamHead { replication_id: "id".to_owned(), offset: APPLIED },
-                clock: ServerClock::default(),
-                sample: sample.map(|offset| SourceSample { offset, time_ms: 0 }),
-            };
-            let applied = StreamPosition { offset: APPLIED, database: 0 };
-            let from = ShardPosition { slots: None, replication_id: "id".to_owned(), applied };
-            status.add(&ShardFollower::new(index, Arc::new(Mutex::new(link)), &from).lag());
-        }
+        samples.iter().for_each(|&sample| status.add(&follower(sample).lag()));
         status
+    }
+
+    #[test]
+    fn the_lag_includes_the_writes_in_the_spool_and_those_that_have_not_arrived() {
+        let (lag, earlier_ms) = (Duration::from_secs(3), wall_ms() - 3_000);
+        let spooled = follower(Some(APPLIED));
+        spooled.link.lock().spool.push(b"SET", earlier_ms).expect("a temporary file");
+        assert!(spooled.lag().time >= lag);
+
+        let mut cut_off = follower(Some(APPLIED + 20));
+        cut_off.awaited = Some(SourceSample { offset: APPLIED + 10, time_ms: earlier_ms });
+        assert!(cut_off.lag().time >= lag);
+    }
+
+    #[test]
+    fn the_lag_is_unknown_while_the_source_does_not_answer() {
+        let (shard, time_ms) = (follower(None), wall_ms() - 2 * SAMPLE_AGE_MAX_MS);
+        shard.link.lock().sample = Some(SourceSample { offset: APPLIED, time_ms });
+        assert!(!shard.lag().is_measured);
     }
 
     #[test]

@@ -44,22 +44,36 @@ impl StreamSpool {
         Ok(())
     }
 
-    pub fn pop(&mut self) -> io::Result<Option<SpooledFrame>> {
-        let Some((file, length)) = self.files.front().filter(|(_, length)| self.read_at < *length)
+    /// When the next frame has arrived. `pop` reports a failure to read it.
+    pub fn oldest_received_ms(&self) -> Option<i64> {
+        Some(self.next_header().ok()??.1)
+    }
+
+    /// The length and the time of the next frame.
+    fn next_header(&self) -> io::Result<Option<(usize, i64)>> {
+        let Some((file, _)) = self.files.front().filter(|(_, length)| self.read_at < *length)
         else {
             return Ok(None);
         };
-        let failed = |error| temporary_file_error(&error);
         let mut header = [[0; 8]; 2];
-        file.read_exact_at(header.as_flattened_mut(), self.read_at).map_err(failed)?;
-        let mut bytes = vec![0; u64::from_le_bytes(header[0]) as usize];
+        file.read_exact_at(header.as_flattened_mut(), self.read_at)?;
+        Ok(Some((u64::from_le_bytes(header[0]) as usize, i64::from_le_bytes(header[1]))))
+    }
+
+    pub fn pop(&mut self) -> io::Result<Option<SpooledFrame>> {
+        let failed = |error| temporary_file_error(&error);
+        let Some((size, received_ms)) = self.next_header().map_err(failed)? else {
+            return Ok(None);
+        };
+        let (file, length) = &self.files[0];
+        let mut bytes = vec![0; size];
         file.read_exact_at(&mut bytes, self.read_at + HEADER_BYTES as u64).map_err(failed)?;
         self.read_at += (HEADER_BYTES + bytes.len()) as u64;
         if self.read_at == *length && *length >= FILE_BYTES {
             self.files.pop_front();
             self.read_at = 0;
         }
-        Ok(Some(SpooledFrame { bytes, received_ms: i64::from_le_bytes(header[1]) }))
+        Ok(Some(SpooledFrame { bytes, received_ms }))
     }
 }
 

@@ -9,13 +9,16 @@ use crate::types::ServerId;
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SlowDisk {
     pub server: ServerId,
-    /// The median of the latest syncs, or the duration of a sync that has not returned.
+    /// The typical latency of its slow syncs, or the duration of a sync that has not returned.
     pub latency: Span,
 }
 
 impl SlowDisk {
     /// A worker repeats `ToMeta::SlowDisk` at this interval.
     pub const REPORT_INTERVAL: Span = Span::from_millis(2_000);
+
+    /// One report may be late.
+    pub const REPORT_VALIDITY: Span = Self::REPORT_INTERVAL.scaled(2, 1);
 
     /// The default timeout of a request.
     pub const HUNG_AFTER: Span = Span::from_millis(5_000);

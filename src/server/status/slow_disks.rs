@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tandem_protocol::message::{Overview, SlowDisk};
-use tandem_protocol::status::SetStatus;
+use tandem_protocol::status::{ServerState, ServerStatus, SetStatus};
 use tandem_protocol::types::ServerId;
 
 use super::hosts::server_name;
@@ -18,15 +18,22 @@ pub fn describe(overview: &Overview, disk: &SlowDisk) -> String {
     }
 }
 
-/// Suggests a drain only if the server has replicas, and the other servers are enough for them.
+/// Suggests a drain only if the server has replicas, and enough other servers can take them.
 #[must_use]
 pub fn remedy(overview: &Overview, disk: &SlowDisk) -> String {
-    let servers = &overview.status.servers;
-    let mut own = servers.iter().filter(|server| server.id == disk.server);
-    let has_replicas = own.any(|it| [it.primary_of, it.secondary_of, it.learner_of] != [0; 3]);
+    let holds_replicas =
+        |it: &ServerStatus| [it.primary_of, it.secondary_of, it.learner_of] != [0; 3];
+    let (own, others): (Vec<_>, Vec<_>) =
+        overview.status.servers.iter().partition(|it| it.id == disk.server);
+    let has_replicas = own.into_iter().any(holds_replicas);
+    // An empty server that is not a spare is probably drained.
+    let receivers = others.into_iter().filter(|it| {
+        it.state == ServerState::Up
+            && (holds_replicas(it) || overview.elastic.spares.contains(&it.id))
+    });
     let replicas = overview.cluster_details.as_ref().map(|cluster| usize::from(cluster.replicas));
     let check = "Check the disk, and what else writes to it.";
-    if has_replicas && replicas.is_some_and(|replicas| replicas < servers.len()) {
+    if has_replicas && replicas.is_some_and(|replicas| replicas <= receivers.count()) {
         format!("{check} If the other disks are fast, run `tandem admin drain {}`.", disk.server.0)
     } else {
         check.to_owned()

@@ -67,6 +67,18 @@ fn the_size_limit_starts_new_segments_and_deletes_old_ones() {
 }
 
 #[test]
+fn an_archiver_continues_if_its_metrics_port_is_in_use() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (cluster, port) = (small_cluster(4), taken.local_addr().expect("it is bound").port());
+    let (session, archive) = (client(&cluster).session(), cluster.directory().join("archive"));
+    let mut command = archiver(&cluster, &archive, port);
+    let running = command.stderr(Stdio::piped()).spawn().expect("it runs");
+    until_restored(&session, &small_cluster(4), &archive);
+    let log = stop_cleanly(running);
+    assert!(log.contains("warning: cannot serve metrics"), "{log}");
+}
+
+#[test]
 fn an_unavailable_key_set_does_not_make_the_log_grow_without_bound() {
     let spec = ClusterSpec {
         servers: 2,

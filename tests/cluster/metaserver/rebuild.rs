@@ -83,6 +83,10 @@ fn check_rebuild(plan: &ClusterSpec) {
         &["namespace", "create", "shop"][..],
         &["admin", "config", "apply"],
         &["admin", "revoke", "--id", &certificate],
+        &["admin", "revoke", "--list"],
+        &["admin", "drain", "2"],
+        &["admin", "remove", "2"],
+        &["admin", "set", "replicas=1"],
     ] {
         let refusal = cluster.run_json(change).assert_code(5).text();
         assert!(refusal.contains("has lost its state"), "{change:?}: {refusal}");

@@ -305,9 +305,18 @@ fn hung_disks_are_critical_once_a_key_set_has_no_other() {
 
 #[test]
 fn a_drain_is_suggested_only_if_other_servers_can_take_the_replicas() {
-    for (replicas, primary_of, is_suggested) in [(2, 1, true), (3, 1, false), (2, 0, false)] {
+    let (up, dead, drained) = ((ServerState::Up, 1), (ServerState::Dead, 1), (ServerState::Up, 0));
+    for (replicas, primary_of, third, is_suggested) in [
+        (2, 1, up, true),
+        (3, 1, up, false),
+        (2, 0, up, false),
+        (2, 1, dead, false),
+        (2, 1, drained, false),
+    ] {
         let mut overview = three_hosts();
         details(&mut overview).replicas = replicas;
+        let server = &mut overview.status.servers[2];
+        ((server.state, server.primary_of), server.secondary_of) = (third, 0);
         let server = &mut overview.status.servers[0];
         (server.primary_of, server.secondary_of) = (primary_of, 0);
         let disk = SlowDisk { server: server.id, latency: SlowDisk::HUNG_AFTER };

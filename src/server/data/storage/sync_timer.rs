@@ -17,6 +17,9 @@ const SAMPLES: usize = 5;
 /// Holds three syncs of a disk that almost hangs. Older ones count as fast.
 const SAMPLE_AGE_MAX: Span = SlowDisk::HUNG_AFTER.scaled(4, 1);
 
+/// A disk is also slow if its slow syncs, apart from the longest, take this much of that time.
+const SLOW_TIME_MAX: Span = SAMPLE_AGE_MAX.scaled(1, 4);
+
 /// The latency of a log's syncs. Clones share the state. Only the log's thread records.
 #[derive(Clone, Debug, Default)]
 pub struct SyncTimer {
@@ -30,6 +33,32 @@ struct RecentSyncs {
     busy_since: Option<Time>,
     /// The end and the latency of each sync, the newest first.
     samples: [(Time, Span); SAMPLES],
+    /// The same for the slow syncs of the last `SAMPLE_AGE_MAX`, the oldest first.
+    slow: Vec<(Time, Span)>,
+}
+
+impl RecentSyncs {
+    /// The median of the latest syncs, if it is high.
+    fn steady_latency(&self, now: Time) -> Option<Span> {
+        let recent = |(end, latency)| if is_recent(now, end) { latency } else { Span::ZERO };
+        let mut latencies = self.samples.map(recent);
+        latencies.sort_unstable();
+        Some(latencies[SAMPLES / 2]).filter(|&median| median >= SLOW_SYNC)
+    }
+
+    /// The median of the slow syncs, if they take much of the time although most syncs are fast.
+    fn intermittent_latency(&self, now: Time) -> Option<Span> {
+        let recent = self.slow.iter().filter(|&&(end, _)| is_recent(now, end));
+        let mut latencies: Vec<_> = recent.map(|&(_, latency)| latency).collect();
+        latencies.sort_unstable();
+        latencies.pop();
+        let total = latencies.iter().fold(Span::ZERO, |sum, &latency| sum + latency);
+        (total >= SLOW_TIME_MAX).then(|| latencies[latencies.len() / 2])
+    }
+}
+
+fn is_recent(now: Time, end: Time) -> bool {
+    now.since(end) <= SAMPLE_AGE_MAX
 }
 
 impl SyncTimer {
@@ -41,28 +70,26 @@ impl SyncTimer {
     pub(super) fn stop(&self, now: Time, has_synced: bool) {
         let mut recent = lock(&self.recent);
         let Some(begun) = recent.busy_since.take().filter(|_| has_synced) else { return };
+        let latency = now.since(begun);
         recent.samples.rotate_right(1);
-        recent.samples[0] = (now, now.since(begun));
-        self.latencies.record(now.since(begun));
+        recent.samples[0] = (now, latency);
+        if latency >= SLOW_SYNC {
+            recent.slow.retain(|&(end, _)| is_recent(now, end));
+            recent.slow.push((now, latency));
+        }
+        self.latencies.record(latency);
     }
 
     pub fn counts(&self) -> LatencyCounts {
         self.latencies.counts()
     }
 
-    /// The duration of a hung sync, or else the median of the latest syncs if it is high.
+    /// The duration of a hung sync, or else the typical latency of a slow disk.
     pub fn high_latency(&self, now: Time) -> Option<Span> {
         let recent = lock(&self.recent);
         let busy_for = recent.busy_since.map(|begun| now.since(begun));
-        let mut latencies =
-            recent.samples.map(
-                |(end, latency)| {
-                    if now.since(end) <= SAMPLE_AGE_MAX { latency } else { Span::ZERO }
-                },
-            );
-        latencies.sort_unstable();
-        let median = Some(latencies[SAMPLES / 2]).filter(|&median| median >= SLOW_SYNC);
-        busy_for.filter(|&busy_for| busy_for >= SlowDisk::HUNG_AFTER).or(median)
+        let hung_for = busy_for.filter(|&busy_for| busy_for >= SlowDisk::HUNG_AFTER);
+        hung_for.or_else(|| recent.steady_latency(now)).or_else(|| recent.intermittent_latency(now))
     }
 }
 
@@ -85,13 +112,15 @@ mod tests {
     }
 
     #[test]
-    fn most_of_the_latest_syncs_must_be_slow() {
+    fn slow_syncs_must_be_most_of_the_latest_or_take_much_time() {
         for (durations_ms, expected_ms) in [
             (&[][..], None),
             (&[1, 1_200, 1, 1_200, 1], None),
             (&[1, 120, 130, 140], Some(120)),
             (&[4_900, 4_900, 4_900], Some(4_900)),
             (&[120, 120, 120, 120, 120, 1, 1, 1], None),
+            (&[3_000, 1, 1, 1, 3_000, 1, 1, 1, 3_000, 1, 1, 1], Some(3_000)),
+            (&[120, 1, 1, 1, 15_000, 1, 1, 1], None),
         ] {
             let (timer, now) = after_syncs(durations_ms);
             let expected = expected_ms.map(Span::from_millis);

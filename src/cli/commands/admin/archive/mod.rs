@@ -10,8 +10,8 @@ use std::time::Duration;
 use serde_json::json;
 use tandem_backup::archive::{self, ArchiverShutdownResult, RetentionPolicy};
 use tandem_backup::text::format_time;
-use tandem_server::Exit;
 use tandem_server::process::inherited;
+use tandem_server::{Exit, print_stderr};
 
 use self::metrics::ArchiverMetrics;
 use crate::command::{ClientTask, TaskProfile, TaskWorkload};
@@ -83,11 +83,15 @@ impl ClientTask for Args {
         let serve_metrics = |address| {
             let cluster = context.credentials.identity.cluster.clone();
             let source = ArchiverMetrics { cluster, status: Arc::clone(&status) };
-            tandem_server::metrics::listen(address, None, source).map_err(|error| {
-                CommandError::usage(format!("cannot serve metrics on {address}: {error}"))
-            })
+            // A port that is in use must not stop the backups.
+            let warn = |error: &_| {
+                print_stderr(format_args!(
+                    "tandem: warning: cannot serve metrics on {address}: {error}"
+                ));
+            };
+            tandem_server::metrics::listen(address, None, source).inspect_err(warn).ok()
         };
-        let _metrics = self.metrics.map(serve_metrics).transpose()?;
+        let _metrics = self.metrics.and_then(serve_metrics);
         inherited::restrict_umask();
         let listen = || signals::interruption().map_err(terminal::signal_error);
         let ArchiverShutdownResult { complete_ms, incomplete } =
