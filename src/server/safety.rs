@@ -1,9 +1,11 @@
 //! Decides whether it is safe to stop a server, for `admin restart` and the `/safe-to-stop` probe.
 
-use tandem_protocol::message::{MajorityStatus, MetaserverState, MetaserverStatus};
+use tandem_protocol::message::{MajorityStatus, MetaserverState, MetaserverStatus, SlowDisk};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::types::{Configuration, Member};
 use tandem_protocol::view::SetState;
+
+use crate::status::slow_disks::has_hung_member;
 
 /// The remedy for etcd's NOSPACE alarm.
 pub const ETCD_REMEDY: &str = "compact and defragment etcd, then run `etcdctl alarm disarm`";
@@ -39,8 +41,11 @@ pub fn check_replicas(status: &Status) -> Result<(), String> {
 }
 
 /// Checks that every key set would keep a replica if any one server stopped.
-pub fn check_stop(status: &Status) -> Result<(), String> {
+pub fn check_stop(status: &Status, slow_disks: &[SlowDisk]) -> Result<(), String> {
     check_replicas(status)?;
+    if has_hung_member(status, slow_disks) {
+        return Err("the disk of a replica does not respond".to_owned());
+    }
     none(status, "have only one replica", |it| {
         it.configuration.as_ref().is_none_or(|it| it.secondaries.is_empty())
     })
@@ -79,7 +84,7 @@ mod tests {
     //! Method: a healthy status, with one thing wrong at a time.
 
     use tandem_protocol::status::ServerStatus;
-    use tandem_protocol::types::KeySet;
+    use tandem_protocol::types::{KeySet, ServerId};
     use tandem_replication::worker::harness::configuration;
 
     use super::*;
@@ -103,9 +108,12 @@ mod tests {
 
     #[test]
     fn any_degraded_replica_makes_a_stop_unsafe() {
-        assert_eq!(check_stop(&healthy(&[2])), Ok(()));
+        assert_eq!(check_stop(&healthy(&[2]), &[]), Ok(()));
+        let hung = SlowDisk { server: ServerId(2), latency: SlowDisk::HUNG_AFTER };
+        assert!(check_stop(&healthy(&[2]), &[hung]).is_err());
+        assert_eq!(check_stop(&healthy(&[3]), &[hung]), Ok(()));
         assert_eq!(check_replicas(&healthy(&[])), Ok(()));
-        assert!(check_stop(&healthy(&[])).is_err());
+        assert!(check_stop(&healthy(&[]), &[]).is_err());
         let faults: [fn(&mut Status); 6] = [
             |it| it.sets.clear(),
             |it| it.sets[0].open = false,
@@ -117,7 +125,7 @@ mod tests {
         for fault in faults {
             let mut status = healthy(&[2]);
             fault(&mut status);
-            assert!(check_stop(&status).is_err(), "{status:?}");
+            assert!(check_stop(&status, &[]).is_err(), "{status:?}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use tandem_protocol::message::{
     BlockedKeySets, ClusterDetails, Installation, MetaserverSpace, NamespaceStatus, Obstacle,
-    Overview, ProcessExit, ReplicaShortage, SetLoss, ShortageAction, UnknownSection,
+    Overview, ProcessExit, ReplicaShortage, SetLoss, ShortageAction, SlowDisk, UnknownSection,
 };
 use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
@@ -82,6 +82,9 @@ fn a_moving_key_set_is_under_replicated_only_if_a_replica_is_down() {
         let text = table(&overview, true);
         assert!(text.contains("(under-replicated)") && text.contains("rebuilding"), "{text}");
     }
+    let (server, mut hung) = (moving.status.servers[1].id, moving.clone());
+    hung.slow_disks.push(SlowDisk { server, latency: SlowDisk::HUNG_AFTER });
+    assert_eq!(health(&hung), Exit::UnderReplicated);
 }
 
 #[test]

@@ -184,7 +184,7 @@ impl MetaServer {
                 false
             }
             ToMeta::SlowDisk(latency) => {
-                self.repair.on_slow_disk(cx.state(), link, member, latency)
+                self.repair.on_slow_disk(cx.state(), member, worker, latency)
             }
             ToMeta::Resigned { set, epoch, member } => {
                 self.repair.on_resigned(cx, agenda, Resignation { set, epoch, member })

@@ -272,6 +272,8 @@ fn would_mislead(state: ClusterStateRef, request: &ClusterRequest) -> bool {
             ) => is_empty,
             ClusterRequest::Settings(SettingsRequest::Apply { .. })
             | ClusterRequest::Drain { .. }
+            | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::SetReplication { .. }
             | ClusterRequest::SetMembership { .. } => {
                 is_empty && state.ledger.servers().next().is_none()
             }

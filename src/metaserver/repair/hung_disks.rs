@@ -1,7 +1,7 @@
-//! Removes a worker whose disk hangs from its idle key sets too (rule 16).
+//! Removes a server whose disk hangs from its idle key sets too (rule 16).
 //!
 //! A write reveals a stalled disk only in its own key set. The others would pause at their next
-//! write, one after the other, and count the worker as a replica until then.
+//! write, one after the other, and count the server as a replica until then.
 //!
 //! A report only starts the usual steps: the primary resigns, or confirms the removal of its
 //! secondary. So a false report costs a resync, but no write.
@@ -11,56 +11,56 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::SlowDisk;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{LinkId, Member};
+use tandem_protocol::types::{Member, ServerId, WorkerId};
 
 use super::Repair;
 use crate::context::ClusterStateRef;
+use crate::replication::write_floor;
 
 /// The latest report of each worker whose sync hangs: its time, and the duration of the sync.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct HungSyncs(BTreeMap<LinkId, (Time, Span)>);
+pub(super) struct HungSyncs(BTreeMap<(ServerId, WorkerId), (Time, Span)>);
 
 impl HungSyncs {
-    /// Returns whether the sync of the previous report still hangs. By then, the other workers on
-    /// the same storage have reported theirs.
-    fn record(&mut self, now: Time, link: LinkId, latency: Span) -> bool {
+    /// Returns whether the sync of the previous report still hangs. By then, the other replicas of
+    /// the same write have reported theirs.
+    fn record(&mut self, now: Time, worker: (ServerId, WorkerId), latency: Span) -> bool {
         self.0.retain(|_, (reported_at, _)| now.since(*reported_at) <= SlowDisk::REPORT_VALIDITY);
-        let previous = self.0.remove(&link);
+        let previous = self.0.remove(&worker);
         if latency >= SlowDisk::HUNG_AFTER {
-            self.0.insert(link, (now, latency));
+            self.0.insert(worker, (now, latency));
         }
         previous.is_some_and(|(_, earlier)| latency > earlier)
+    }
+
+    /// Several hung servers may share their storage with idle ones, which cannot tell.
+    fn are_only_on(&self, server: ServerId) -> bool {
+        self.0.keys().all(|&(reporter, _)| reporter == server)
     }
 }
 
 impl Repair {
-    /// The worker at `link` reports the latency of its syncs. Returns whether it has to leave any
-    /// key set.
+    /// A worker of `member` reports the latency of its syncs. All workers of a server share one
+    /// disk. Returns whether `member` has to leave any key set.
     pub(crate) fn on_slow_disk(
         &mut self,
         state: ClusterStateRef,
-        link: LinkId,
         member: Member,
+        worker: WorkerId,
         latency: Span,
     ) -> bool {
-        if !self.hung_syncs.record(state.now, link, latency) || planted(Mutant::HungDiskKept) {
+        if !self.hung_syncs.record(state.now, (member.server, worker), latency)
+            || !self.hung_syncs.are_only_on(member.server)
+            || planted(Mutant::HungDiskKept)
+        {
             return false;
         }
+        let members_min = usize::from(write_floor(state.options, state.ledger));
         let mut has_to_leave = false;
-        for set in state.ledger.key_sets().filter(|&set| state.link_to(member, set) == Some(link)) {
-            let Some(configuration) = state.ledger.configuration(set) else { continue };
-            let can_continue = |other: Member| {
-                state.is_available(other)
-                    && state
-                        .link_to(other, set)
-                        .is_some_and(|it| !self.hung_syncs.0.contains_key(&it))
-            };
-            let is_dispensable = if configuration.primary == member {
-                configuration.secondaries.iter().any(|&other| can_continue(other))
-            } else {
-                configuration.secondaries.contains(&member) && can_continue(configuration.primary)
-            };
-            if is_dispensable {
+        for set in state.ledger.key_sets().filter(|&set| state.ledger.is_member(set, member)) {
+            let members = state.ledger.configuration(set).into_iter().flat_map(|it| it.members());
+            // A removal that does not let writes continue would only discard a replica.
+            if members.filter(|&it| it != member && state.is_available(it)).count() >= members_min {
                 self.epoch_mut(set).hung_members.insert(member);
                 has_to_leave = true;
             }

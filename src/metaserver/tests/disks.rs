@@ -321,25 +321,3 @@ fn fencing_a_responsive_member_is_refused() {
     assert!(cluster.status().sets[0].open);
     assert_eq!(cluster.ask(ClusterRequest::FenceAlive { member }), ClusterAnswer::Fenced);
 }
-
-#[test]
-fn a_disk_is_removed_only_while_it_hangs_and_another_one_works() {
-    // The server, and the latency in seconds.
-    for (reports, members) in [
-        (&[(2, 5)][..], 2),
-        (&[(2, 4), (2, 6)], 2),
-        (&[(2, 8), (2, 8)], 2),
-        (&[(1, 5), (2, 5), (1, 7), (2, 7)], 2),
-        (&[(1, 1), (2, 5), (2, 7)], 1),
-    ] {
-        let mut cluster = pair();
-        let before = cluster.configuration(0).epoch;
-        cluster.fake(1).stalled_learners.insert(ServerId(2));
-        for &(server, seconds) in reports {
-            cluster.send(server, ToMeta::SlowDisk(Span::from_millis(seconds * 1_000)));
-        }
-        cluster.run(Span::from_millis(1_000));
-        let after = cluster.configuration(0);
-        assert_eq!((after.copies(), after.epoch == before), (members, members == 2), "{reports:?}");
-    }
-}

@@ -222,4 +222,5 @@ fn an_empty_metaserver_promises_nothing_before_a_server_has_registered() {
     let refused = ClusterAnswer::Refused(ClusterRefusal::Unborn);
     assert_eq!(revoke(&mut cluster, 1, None), refused);
     assert_eq!(cluster.ask(ClusterRequest::Drain { server: ServerId(2), drained: true }), refused);
+    assert_eq!(cluster.ask(ClusterRequest::SetCopies { copies: 1 }), refused);
 }

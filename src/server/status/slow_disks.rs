@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tandem_protocol::message::{Overview, SlowDisk};
-use tandem_protocol::status::{ServerState, ServerStatus, SetStatus};
+use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
 use tandem_protocol::types::ServerId;
 
 use super::hosts::server_name;
@@ -38,6 +38,14 @@ pub fn remedy(overview: &Overview, disk: &SlowDisk) -> String {
     } else {
         check.to_owned()
     }
+}
+
+/// Whether a key set counts on a disk that hangs.
+#[must_use]
+pub fn has_hung_member(status: &Status, disks: &[SlowDisk]) -> bool {
+    let is_hung = |id| disks.iter().any(|disk| disk.server == id && disk.is_hung());
+    let configurations = status.sets.iter().filter_map(|set| set.configuration.as_ref());
+    configurations.flat_map(|it| it.members()).any(|member| is_hung(member.server))
 }
 
 /// Whether `server` has a key set whose disks all hang, so that no failover can help.

@@ -222,7 +222,8 @@ impl MetricsSource for ClusterMetrics {
         let status = self.status().await.ok_or_else(|| NO_STATUS.to_owned());
         let standbys = &self.facts.standbys;
         let voters = safety::check_voters(standbys.majority().as_ref(), &standbys.report());
-        Some(status.and_then(|it| safety::check_stop(&it)).and(voters))
+        let slow_disks = self.facts.slow_disks.current(clock::now());
+        Some(status.and_then(|it| safety::check_stop(&it, &slow_disks)).and(voters))
     }
 
     const HAS_PAGE: bool = true;
