@@ -20,11 +20,12 @@ pub fn cannot_write(is_in_etcd: bool) -> String {
     format!("the metaserver cannot write its state, so no key set can fail over: {cause}")
 }
 
-/// Checks that every key set is served, and has all its replicas on servers that are up.
+/// Checks that every key set is served, and has all its replicas on servers that are up and
+/// whose disks respond.
 ///
 /// `SetStatus::redundant` alone is not enough: a server that is suspected or shutting down stays a
 /// member until it is removed.
-pub fn check_replicas(status: &Status) -> Result<(), String> {
+pub fn check_replicas(status: &Status, slow_disks: &[SlowDisk]) -> Result<(), String> {
     if status.sets.is_empty() {
         return Err("the cluster has no key sets yet".to_owned());
     }
@@ -37,15 +38,16 @@ pub fn check_replicas(status: &Status) -> Result<(), String> {
     none(status, "are missing or moving a replica", |it| !it.redundant)?;
     none(status, "have a replica on a server that is down or leaving", |it| {
         !it.configuration.as_ref().is_some_and(is_all_up)
-    })
+    })?;
+    if has_hung_member(status, slow_disks) {
+        return Err("the disk of a replica does not respond".to_owned());
+    }
+    Ok(())
 }
 
 /// Checks that every key set would keep a replica if any one server stopped.
 pub fn check_stop(status: &Status, slow_disks: &[SlowDisk]) -> Result<(), String> {
-    check_replicas(status)?;
-    if has_hung_member(status, slow_disks) {
-        return Err("the disk of a replica does not respond".to_owned());
-    }
+    check_replicas(status, slow_disks)?;
     none(status, "have only one replica", |it| {
         it.configuration.as_ref().is_none_or(|it| it.secondaries.is_empty())
     })
@@ -112,7 +114,7 @@ mod tests {
         let hung = SlowDisk { server: ServerId(2), latency: SlowDisk::HUNG_AFTER };
         assert!(check_stop(&healthy(&[2]), &[hung]).is_err());
         assert_eq!(check_stop(&healthy(&[3]), &[hung]), Ok(()));
-        assert_eq!(check_replicas(&healthy(&[])), Ok(()));
+        assert_eq!(check_replicas(&healthy(&[]), &[]), Ok(()));
         assert!(check_stop(&healthy(&[]), &[]).is_err());
         let faults: [fn(&mut Status); 6] = [
             |it| it.sets.clear(),

@@ -4,7 +4,7 @@
 //! write, one after the other, and count the server as a replica until then.
 //!
 //! A report only starts the usual steps: the primary resigns, or confirms the removal of its
-//! secondary. So a false report costs a resync, but no write.
+//! secondary. So a false report costs no more than any failover, and a resync.
 
 use std::collections::BTreeMap;
 

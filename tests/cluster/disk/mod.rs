@@ -5,6 +5,7 @@ mod each_file;
 mod file_systems;
 mod first_start;
 mod full_disk;
+mod hung_disk;
 mod range_repair;
 mod released_data;
 mod scrub;

@@ -248,12 +248,12 @@ fn wait_for_replicas(
     let reason = RefCell::new(String::new());
     let explain = || format!("{}{}", reason.borrow(), shortages::explain(context, REQUEST_TIMEOUT));
     let check = || {
-        let missing = match metaserver::status(context, REQUEST_TIMEOUT) {
-            Ok(status) => match safety::check_replicas(&status) {
-                Ok(()) => return Ok(Some(status)),
+        let missing = match block_on(fetch(context, REQUEST_TIMEOUT)) {
+            Ok(overview) => match safety::check_replicas(&overview.status, &overview.slow_disks) {
+                Ok(()) => return Ok(Some(overview.status)),
                 Err(missing) => {
                     let down = [ServerState::Suspected, ServerState::Dead];
-                    if status.servers.iter().any(|it| down.contains(&it.state)) {
+                    if overview.status.servers.iter().any(|it| down.contains(&it.state)) {
                         explain_at = explain_at.map(|_| clock::now());
                     }
                     missing
