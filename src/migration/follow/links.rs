@@ -59,6 +59,15 @@ pub struct ShardLink {
     pub sample: Option<SourceSample>,
 }
 
+impl ShardLink {
+    pub fn on_reconnect(&mut self, replication_id: String, clock: ServerClock) {
+        (self.received.replication_id, self.clock) = (replication_id, clock);
+        self.is_connected = true;
+        // The sample may predate the writes of the outage.
+        self.sample = None;
+    }
+}
+
 #[derive(Clone, Copy)]
 pub struct SourceSample {
     pub offset: u64,
@@ -166,8 +175,7 @@ impl SharedLinks {
         let (url, offset) = (&primary.url, from.offset);
         self.warnings
             .warn(&format!("continuing from {}:{} at offset {offset}", url.host, url.port));
-        let mut link = link.lock();
-        (link.received.replication_id, link.clock, link.is_connected) = (id, clock, true);
+        link.lock().on_reconnect(id, clock);
         Ok(connection)
     }
 

@@ -225,6 +225,14 @@ mod tests {
     }
 
     #[test]
+    fn the_lag_is_unknown_after_a_reconnect() {
+        let shard = follower(Some(APPLIED));
+        assert!(shard.lag().is_measured);
+        shard.link.lock().on_reconnect("id".to_owned(), ServerClock::default());
+        assert!(!shard.lag().is_measured);
+    }
+
+    #[test]
     fn an_importer_is_catching_up_until_every_shard_has_a_sample() {
         for samples in [&[None][..], &[Some(APPLIED), None], &[None, Some(APPLIED)]] {
             let status = status(samples);
