@@ -477,8 +477,6 @@ mutants! {
         "commits never wait for a learner that keeps falling behind";
     HungLookupIgnored "hung-lookup-ignored"
         "a primary whose disk hangs keeps its role while it has no write to log";
-    HungDiskKept "hung-disk-kept"
-        "a server whose disk hangs stays a member of the key sets that get no write";
     AbandonedCopyKept "abandoned-copy-kept"
         "a learner keeps the data of a copy that the metaserver has cancelled";
     ProposedCopyDropped "proposed-copy-dropped"

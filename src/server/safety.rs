@@ -5,7 +5,7 @@ use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::types::{Configuration, Member};
 use tandem_protocol::view::SetState;
 
-use crate::status::slow_disks::has_hung_member;
+use crate::status::slow_disks::hung_member;
 
 /// The remedy for etcd's NOSPACE alarm.
 pub const ETCD_REMEDY: &str = "compact and defragment etcd, then run `etcdctl alarm disarm`";
@@ -39,8 +39,8 @@ pub fn check_replicas(status: &Status, slow_disks: &[SlowDisk]) -> Result<(), St
     none(status, "have a replica on a server that is down or leaving", |it| {
         !it.configuration.as_ref().is_some_and(is_all_up)
     })?;
-    if has_hung_member(status, slow_disks) {
-        return Err("the disk of a replica does not respond".to_owned());
+    if let Some(disk) = hung_member(status, slow_disks) {
+        return Err(format!("the disk of server {} does not respond", disk.server.0));
     }
     Ok(())
 }

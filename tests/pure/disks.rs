@@ -3,14 +3,14 @@
 
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Member, Op, ServerId, Value};
+use tandem_protocol::types::{Member, Op, Value};
 use tandem_session::session::SessionCallOutcome;
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
 use tandem_sim::storage::server_disk::ServerDisk;
 use tandem_sim::{Node, World, WorldSettings};
 
-use crate::world::{Scripted, node, start_cluster, start_healthy};
+use crate::world::{Scripted, node, start_cluster};
 
 /// Two durable servers with one key set of two replicas.
 fn pair() -> World {
@@ -115,32 +115,5 @@ fn a_stalled_disk_of_the_primary_pauses_writes_for_one_timeout() {
     assert!(matches!(outcome, SessionCallOutcome::Done(_)), "{outcome:?}");
     assert!(world.configuration().members().all(|it| it != stalled));
     world.until_copies(2);
-    world.assert_sound();
-}
-
-/// Three durable servers with idle key sets, and the members of each.
-fn idle_key_sets() -> (World, impl Fn(&World) -> Vec<Vec<ServerId>>) {
-    const SETS: u16 = 6;
-    let world = start_healthy(WorldSettings { durable: true, ..WorldSettings::quiet(3, 2, SETS) });
-    (world, |world: &World| {
-        let view = world.meta.running.as_ref().expect("it runs").machine.view();
-        let configurations = view.sets.iter().filter_map(|set| set.configuration.as_ref());
-        configurations.map(|it| it.members().map(|member| member.server).collect()).collect()
-    })
-}
-
-/// No write reveals the stall, whether the server is a primary or a secondary (rule 16).
-#[test]
-fn a_hung_disk_leaves_its_idle_key_sets() {
-    let (mut world, members) = idle_key_sets();
-    let (hung, before) = (ServerId(2), members(&world));
-    for role in [0, 1] {
-        assert!(before.iter().any(|it| it[role] == hung), "{before:?}");
-    }
-    world.inject(Fault::Hang(hung, Span::from_millis(10_000)));
-    world.run(Span::from_millis(1_000));
-    assert!(members(&world).iter().all(|it| !it.contains(&hung)), "{:?}", members(&world));
-    world.run(Span::from_millis(9_000));
-    world.until("the return of the server", |world| members(world) == before);
     world.assert_sound();
 }

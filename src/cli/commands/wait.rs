@@ -15,6 +15,7 @@ use tandem_protocol::message::{
 use tandem_protocol::time::{Span, Time};
 use tandem_server::status::CertificateStatusReport;
 use tandem_server::status::reachability::UNREACHABLE_REMEDY;
+use tandem_server::status::slow_disks::explain_hung_member;
 use tandem_server::{Exit, print_stderr};
 
 use crate::command::{ClientTask, TaskProfile};
@@ -85,6 +86,16 @@ impl ClientTask for Args {
                 {
                     (last, has_responded) = (Some(reason), false);
                     exit = Exit::Unavailable;
+                }
+                Ok(status)
+                    if status::is_ready(&status)
+                        && let Ok(overview) = block_on(status::fetch(context, context.timeout))
+                        && let Some(reason) = explain_hung_member(&overview) =>
+                {
+                    (last, has_responded) = (Some(reason), true);
+                    if self.health.exit_code {
+                        exit = status::health(&overview);
+                    }
                 }
                 Ok(status) if status::is_ready(&status) => {
                     warn_about_losses(context);

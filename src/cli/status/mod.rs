@@ -30,7 +30,7 @@ use tandem_protocol::view::SetState;
 use tandem_server::Exit;
 use tandem_server::status::integrity::{damaged_replicas, failing_sets};
 use tandem_server::status::reachability::has_unreachable_primary;
-use tandem_server::status::slow_disks::has_hung_member;
+use tandem_server::status::slow_disks::hung_member;
 use tandem_server::status::{is_available, is_under_replicated};
 
 pub use tandem_server::status::is_ready;
@@ -46,7 +46,7 @@ pub fn health(overview: &Overview) -> Exit {
     if sets.is_empty() || !sets.iter().all(is_served) || has_unreachable_primary(overview) {
         Exit::KeySetsUnavailable
     } else if sets.iter().any(|it| is_under_replicated(overview, it))
-        || has_hung_member(&overview.status, &overview.slow_disks)
+        || hung_member(&overview.status, &overview.slow_disks).is_some()
     {
         damage_health(overview).max(Exit::UnderReplicated)
     } else {

@@ -58,8 +58,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
         let _ = writeln!(text, "clock skew: {skew}. {CLOCK_SKEW_REMEDY}");
     }
     for disk in &overview.slow_disks {
-        let summary = slow_disks::describe(overview, disk);
-        let _ = writeln!(text, "SLOW: {summary}. {}", slow_disks::remedy(overview, disk));
+        let _ = writeln!(text, "SLOW: {}", slow_disks::explain(overview, disk));
     }
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();

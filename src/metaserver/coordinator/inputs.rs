@@ -183,9 +183,6 @@ impl MetaServer {
                 self.repair.on_disk_stalled(cx.state(), Resignation { set, epoch, member });
                 false
             }
-            ToMeta::SlowDisk(latency) => {
-                self.repair.on_slow_disk(cx.state(), member, worker, latency)
-            }
             ToMeta::Resigned { set, epoch, member } => {
                 self.repair.on_resigned(cx, agenda, Resignation { set, epoch, member })
             }
@@ -265,6 +262,7 @@ impl MetaServer {
             | ToMeta::Location(_)
             | ToMeta::Process(_)
             | ToMeta::EvictedKeys(_)
+            | ToMeta::SlowDisk(_)
             | ToMeta::Integrity(_)
             | ToMeta::StateReport(_) => false,
             // Only servers before version 0.2.0 send this, and the handshake refuses them.

@@ -15,7 +15,6 @@
 //! | `learners` | the copy commands that steps 2 and 3 share |
 //! | `progress`, `links` | the deadline of a copy; the servers between which copies have stalled |
 //! | `cut_off` | members that only the metaserver does not reach |
-//! | `hung_disks` | members whose disk hangs while no write reveals it |
 //! | `abandoned` | deleting the data of copies that were cancelled |
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
@@ -43,7 +42,6 @@ mod copy_secondary;
 mod crashes;
 mod cut_off;
 mod former_members;
-mod hung_disks;
 mod invalidate;
 mod learners;
 mod links;
@@ -73,7 +71,6 @@ use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 use batch::MessageBatch;
 use crashes::CrashHistory;
-use hung_disks::HungSyncs;
 use links::StalledLinks;
 use lost_writes::LostWriteLog;
 use set_state::{EpochRepairState, KeySetRepairState};
@@ -107,7 +104,6 @@ pub(crate) struct Repair {
     lost_writes: LostWriteLog,
     crashes: CrashHistory,
     links: StalledLinks,
-    hung_syncs: HungSyncs,
     /// The servers whose version reports the progress of copies.
     progress_reporters: BTreeSet<ServerId>,
 }
@@ -126,7 +122,6 @@ impl Repair {
             lost_writes: LostWriteLog::default(),
             crashes: CrashHistory::default(),
             links: StalledLinks::default(),
-            hung_syncs: HungSyncs::default(),
             progress_reporters: BTreeSet::new(),
         }
     }
@@ -300,7 +295,6 @@ impl Repair {
         };
         let is_primary = ledger.configuration(set).is_some_and(|it| it.primary == member);
         epoch.removals.contains_key(&member)
-            || epoch.hung_members.contains(&member)
             || (is_primary && (epoch.has_resigned || epoch.faulty_since.is_some()))
     }
 }

@@ -51,8 +51,6 @@ pub(super) struct EpochRepairState {
     pub(super) has_resigned: bool,
     /// The primary has reported that it resigns because its disk does not respond.
     pub(super) has_stalled_disk: bool,
-    /// The members that have to leave, because they have reported that their disk hangs.
-    pub(super) hung_members: BTreeSet<Member>,
     /// The primary has reported that it is open, so every secondary follows its log.
     pub(super) has_opened: bool,
     /// The primary has reported damage, which it does only once no earlier primary holds a lease.
@@ -109,7 +107,6 @@ impl EpochRepairState {
     /// Whether a promotion, a removal or a handover is pending.
     pub(super) fn has_work(&self, now: Time, timing: &Timing) -> bool {
         self.faulty_since.is_some()
-            || !self.hung_members.is_empty()
             || !self.removals.is_empty()
             || !self.removal_requests.is_empty()
             || self.complaints.keys().any(|&it| self.recent_complaints(now, it, timing).is_some())

@@ -69,7 +69,6 @@ impl InputSchedulingClass {
                 | ToMeta::CopyCancelled { .. }
                 | ToMeta::CopyProgress(_)
                 | ToMeta::DiskStalled { .. }
-                | ToMeta::SlowDisk(_)
                 | ToMeta::PeerUnreachable(_)
                 | ToMeta::Restoring { .. }
                 | ToMeta::Load(_)

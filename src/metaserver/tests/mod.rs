@@ -17,7 +17,6 @@ mod failures;
 mod format;
 mod full_disk;
 mod generations;
-mod hung_disks;
 mod losses;
 mod membership;
 mod missing_server;

@@ -17,9 +17,6 @@ impl SlowDisk {
     /// A worker repeats `ToMeta::SlowDisk` at this interval.
     pub const REPORT_INTERVAL: Span = Span::from_millis(2_000);
 
-    /// One report may be late.
-    pub const REPORT_VALIDITY: Span = Self::REPORT_INTERVAL.scaled(2, 1);
-
     /// The default timeout of a request.
     pub const HUNG_AFTER: Span = Span::from_millis(5_000);
 

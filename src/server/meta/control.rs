@@ -441,9 +441,8 @@ impl FrameHandler for ServerMessageReader {
             ToMeta::Credentials(validity) => facts.certificates.on_report(server, link, validity),
             ToMeta::Transactions(report) => facts.transactions.on_report(link, *report),
             ToMeta::Integrity(report) => facts.integrity.on_report(link, (server, worker), *report),
-            message @ ToMeta::SlowDisk(latency) => {
-                facts.slow_disks.on_report(clock::now(), (server, worker), latency);
-                driver.input(MetaInput::FromServer { link, message });
+            ToMeta::SlowDisk(latency) => {
+                facts.slow_disks.on_report(clock::now(), (server, worker), latency)
             }
             ToMeta::EvictedKeys(count) => facts.transactions.on_evicted_keys(link, count),
             ToMeta::Activity(report) => {

@@ -40,12 +40,24 @@ pub fn remedy(overview: &Overview, disk: &SlowDisk) -> String {
     }
 }
 
-/// Whether a key set counts on a disk that hangs.
+/// The description of a disk, and its remedy.
 #[must_use]
-pub fn has_hung_member(status: &Status, disks: &[SlowDisk]) -> bool {
-    let is_hung = |id| disks.iter().any(|disk| disk.server == id && disk.is_hung());
-    let configurations = status.sets.iter().filter_map(|set| set.configuration.as_ref());
-    configurations.flat_map(|it| it.members()).any(|member| is_hung(member.server))
+pub fn explain(overview: &Overview, disk: &SlowDisk) -> String {
+    format!("{}. {}", describe(overview, disk), remedy(overview, disk))
+}
+
+/// A disk that hangs, and on which a key set counts.
+#[must_use]
+pub fn hung_member<'a>(status: &Status, disks: &'a [SlowDisk]) -> Option<&'a SlowDisk> {
+    let configurations = || status.sets.iter().filter_map(|set| set.configuration.as_ref());
+    let is_member = |id| configurations().flat_map(|it| it.members()).any(|it| it.server == id);
+    disks.iter().find(|disk| disk.is_hung() && is_member(disk.server))
+}
+
+/// Names the disk of `hung_member`, with its remedy.
+#[must_use]
+pub fn explain_hung_member(overview: &Overview) -> Option<String> {
+    hung_member(&overview.status, &overview.slow_disks).map(|disk| explain(overview, disk))
 }
 
 /// Whether `server` has a key set whose disks all hang, so that no failover can help.

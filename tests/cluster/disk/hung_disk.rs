@@ -1,6 +1,6 @@
 //! A disk whose syncs do not return.
 //!
-//! Goal: its server leaves all key sets that can continue without it, and no restart counts on it.
+//! Goal: no command counts on its replicas, each names the disk, and a drain replaces them.
 //! Method: a preloaded library blocks the syncs of server 1, and a single write causes one.
 
 use std::fs;
@@ -12,11 +12,13 @@ use tandem_local::{ADMIN, ClusterSpec};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, client, key_sets_of, keys_in_set, one_server, preload,
-    unspawned, until_healthy, until_status, wait,
+    Finished, RECOVERY_TIMEOUT, TestCluster, client, key_sets_of, keys_in_set, one_server, preload,
+    unspawned, until_healthy, wait,
 };
 
 const HUNG: ServerId = ServerId(1);
+
+const REPORT: &str = "does not respond. A sync has taken";
 
 /// Also returns the file whose removal ends the fault.
 fn start_and_hang(plan: &ClusterSpec) -> (TestCluster, Client, PathBuf) {
@@ -43,22 +45,39 @@ fn start_and_hang(plan: &ClusterSpec) -> (TestCluster, Client, PathBuf) {
     (cluster, client, marker)
 }
 
-#[test]
-fn a_server_whose_disk_hangs_leaves_its_idle_key_sets() {
-    let (_cluster, client, marker) = start_and_hang(&unspawned(3, 8, &[]));
-    until_status(&client, "its removal", |status| key_sets_of(status, HUNG).is_empty());
-    fs::remove_file(marker).expect("it exists");
-    until_healthy(&client);
+fn until_reported(cluster: &TestCluster) {
+    wait::until("a report of the hung disk", RECOVERY_TIMEOUT, || {
+        let status = cluster.run(ADMIN, &["status"]).text();
+        status.contains(REPORT).then_some(()).ok_or(status)
+    });
+}
+
+/// Repeats a command until it fails and names the disk. Returns that run.
+fn until_disk_is_named(cluster: &TestCluster, arguments: &[&str]) -> Finished {
+    wait::until("a command that names the disk", RECOVERY_TIMEOUT, || {
+        let run = cluster.run(ADMIN, &[arguments, &["--timeout", "3s"]].concat());
+        let names_disk = !run.is_success() && run.stderr.contains(REPORT);
+        if names_disk { Ok(run) } else { Err(run.stderr) }
+    })
 }
 
 #[test]
-fn a_restart_waits_for_a_replica_whose_disk_hangs() {
-    let (cluster, _client, _marker) =
-        start_and_hang(&ClusterSpec { spawn: false, ..one_server(4) });
-    wait::until("a restart that names the disk", RECOVERY_TIMEOUT, || {
-        let restart = cluster.run(ADMIN, &["admin", "restart", "--rolling", "--timeout", "3s"]);
-        assert!(!restart.is_success(), "{}", restart.text());
-        let names_disk = restart.stderr.contains("the disk of a replica does not respond");
-        names_disk.then_some(()).ok_or(restart.stderr)
-    });
+fn a_hung_replica_delays_restarts_until_its_server_is_drained() {
+    let (cluster, client, _marker) = start_and_hang(&unspawned(3, 8, &[]));
+    until_reported(&cluster);
+    let restart = until_disk_is_named(&cluster, &["admin", "restart", "2"]);
+    assert!(restart.stderr.contains("tandem admin drain 1"), "{}", restart.stderr);
+    let refused = until_disk_is_named(&cluster, &["admin", "restart", "1"]).stderr;
+    assert!(refused.contains("server 1 was not restarted. The disk"), "{refused}");
+    cluster.run(ADMIN, &["admin", "drain", "1"]).assert_code(0);
+    assert!(key_sets_of(&until_healthy(&client), HUNG).is_empty());
+    cluster.run(ADMIN, &["wait", "--ready"]).assert_code(0);
+}
+
+#[test]
+fn a_cluster_is_not_ready_until_the_disk_of_a_replica_responds() {
+    let (cluster, _client, marker) = start_and_hang(&ClusterSpec { spawn: false, ..one_server(4) });
+    until_disk_is_named(&cluster, &["wait", "--ready", "--exit-code"]).assert_code(6);
+    fs::remove_file(marker).expect("it exists");
+    cluster.run(ADMIN, &["wait", "--ready"]).assert_code(0);
 }

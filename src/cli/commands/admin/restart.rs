@@ -9,12 +9,14 @@ use std::time::Duration;
 use serde_json::json;
 use tandem_client::block_on;
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverState};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverState, Overview,
+};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::status::{ServerState, ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Member, ServerId};
-use tandem_server::status::server_state;
+use tandem_server::status::{server_state, slow_disks};
 use tandem_server::{Exit, print_stderr, safety};
 
 use super::finalize_format;
@@ -216,8 +218,13 @@ fn wait_until_safe(
     deadline: Time,
 ) -> Result<Member, CommandError> {
     let timeout_message =
-        format!("server {} was not restarted because replicas are missing or moving", server.0);
-    let status = wait_for_replicas(context, deadline, &timeout_message)?;
+        format!("server {} was not restarted because replicas are not ready", server.0);
+    if let Ok(overview) = block_on(fetch(context, REQUEST_TIMEOUT)) {
+        check_disk(&overview, server)?;
+    }
+    let overview = wait_for_replicas(context, deadline, &timeout_message)?;
+    check_disk(&overview, server)?;
+    let status = overview.status;
     let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
         let message = format!("server {} is no longer in the cluster", server.0);
         return Err(CommandError::refused(message));
@@ -238,25 +245,37 @@ fn wait_until_safe(
     Ok(member)
 }
 
+/// A server whose disk hangs would restart only once it responds, long after this command.
+fn check_disk(overview: &Overview, server: ServerId) -> Result<(), CommandError> {
+    match overview.slow_disks.iter().find(|disk| disk.server == server && disk.is_hung()) {
+        Some(disk) => Err(CommandError::refused(format!(
+            "server {} was not restarted. {}",
+            server.0,
+            slow_disks::explain(overview, disk)
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Waits until all replicas are up, and explains a long wait on standard error.
 fn wait_for_replicas(
     context: &CommandContext,
     deadline: Time,
     timeout_message: &str,
-) -> Result<Status, CommandError> {
+) -> Result<Overview, CommandError> {
     let mut explain_at = Some(clock::now() + Span::from(QUIET_MAX));
     let reason = RefCell::new(String::new());
     let explain = || format!("{}{}", reason.borrow(), shortages::explain(context, REQUEST_TIMEOUT));
     let check = || {
         let missing = match block_on(fetch(context, REQUEST_TIMEOUT)) {
             Ok(overview) => match safety::check_replicas(&overview.status, &overview.slow_disks) {
-                Ok(()) => return Ok(Some(overview.status)),
+                Ok(()) => return Ok(Some(overview)),
                 Err(missing) => {
                     let down = [ServerState::Suspected, ServerState::Dead];
                     if overview.status.servers.iter().any(|it| down.contains(&it.state)) {
                         explain_at = explain_at.map(|_| clock::now());
                     }
-                    missing
+                    slow_disks::explain_hung_member(&overview).unwrap_or(missing)
                 }
             },
             Err(CommandError { exit: Exit::Unavailable | Exit::Unknown, message }) => message,

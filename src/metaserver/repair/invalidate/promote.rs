@@ -72,19 +72,18 @@ impl Repair {
         let Some(configuration) = cx.ledger.configuration(set) else { return };
         let fault = self.diagnose(cx.state(), set, configuration.primary, batch);
         let epoch = self.epoch_mut(set);
-        let is_hung = !epoch.has_resigned && epoch.hung_members.contains(&configuration.primary);
-        if (is_hung || fault == Some(PrimaryFault::Suspected))
-            && let Some(link) = cx.state().link_to(configuration.primary, set)
-            && epoch.resend_resign.allow(cx.now, cx.options.timing.retry)
-        {
-            batch.add(BatchHeader::Resign { link }, set, configuration.epoch);
-        }
         let Some(fault) = fault else {
             epoch.faulty_since = None;
             epoch.probes.clear();
             return;
         };
         let elapsed = cx.now.since(*epoch.faulty_since.get_or_insert(cx.now));
+        if fault == PrimaryFault::Suspected
+            && let Some(link) = cx.state().link_to(configuration.primary, set)
+            && epoch.resend_resign.allow(cx.now, cx.options.timing.retry)
+        {
+            batch.add(BatchHeader::Resign { link }, set, configuration.epoch);
+        }
         let secondaries = configuration.secondaries.iter().copied();
         let candidates: Vec<_> = secondaries.filter(|&it| !cx.ledger.is_dead(it)).collect();
         let failover = Failover { set, configuration: configuration.clone(), fault, elapsed };
@@ -107,8 +106,7 @@ impl Repair {
         }
         let repair = self.set_mut(set);
         if repair.epoch.has_resigned {
-            let is_disk =
-                repair.epoch.has_stalled_disk || repair.epoch.hung_members.contains(&primary);
+            let is_disk = repair.epoch.has_stalled_disk;
             return Some(if is_disk { PrimaryFault::DiskStalled } else { PrimaryFault::Resigned });
         }
         if state.is_serving(set) {

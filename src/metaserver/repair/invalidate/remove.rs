@@ -52,9 +52,7 @@ impl Repair {
             // A secondary that is cut off from the metaserver cannot request its own removal.
             let is_replaced =
                 cut_off::is_replaced(state, set, member) && surplus::is_surplus(state, set, member);
-            // Without a write, the primary cannot tell that the secondary's disk hangs.
-            let is_hung = self.epoch(set).hung_members.contains(&member);
-            let header = if is_replaced || is_hung {
+            let header = if is_replaced {
                 BatchHeader::ConfirmLeave { link, member }
             } else if self.seems_faulty(state, set, member) {
                 BatchHeader::ConfirmRemoval { link, member }
@@ -72,14 +70,12 @@ impl Repair {
         }
     }
 
-    /// Whether a secondary is down, its disk hangs, or its primary has been complaining about it.
+    /// Whether a secondary is down, or its primary has been complaining about it.
     fn seems_faulty(&self, state: ClusterStateRef, set: KeySet, member: Member) -> bool {
         let timing = &state.options.timing;
         let complaints = self.epoch(set).recent_complaints(state.now, member, timing);
         let duration_min = timing.complain.scaled(COMPLAINTS_MIN - 1, 1);
-        !state.is_up(member)
-            || self.epoch(set).hung_members.contains(&member)
-            || complaints.is_some_and(|it| it.last.since(it.first) >= duration_min)
+        !state.is_up(member) || complaints.is_some_and(|it| it.last.since(it.first) >= duration_min)
     }
 
     /// Whether a secondary wants to leave, and another available member holds the key set. That the

@@ -9,6 +9,9 @@ use tandem_protocol::types::{ServerId, WorkerId};
 
 use crate::mutex::lock;
 
+/// One report may be late.
+const VALIDITY: Span = SlowDisk::REPORT_INTERVAL.scaled(2, 1);
+
 type WorkerLatencies = BTreeMap<(ServerId, WorkerId), (Time, Span)>;
 
 /// Clones share the state.
@@ -23,7 +26,7 @@ impl SlowDiskReports {
     /// The highest latency of each server, in the order of the servers.
     pub fn current(&self, now: Time) -> Vec<SlowDisk> {
         let mut workers = lock(&self.0);
-        workers.retain(|_, (reported_at, _)| now.since(*reported_at) <= SlowDisk::REPORT_VALIDITY);
+        workers.retain(|_, (reported_at, _)| now.since(*reported_at) <= VALIDITY);
         let mut servers = BTreeMap::new();
         for (&(server, _), &(_, latency)) in workers.iter() {
             let highest = servers.entry(server).or_insert(latency);

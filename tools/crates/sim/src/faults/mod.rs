@@ -15,7 +15,7 @@ pub mod voter_files;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::{ClusterRequest, ReplicationChange, SlowDisk, ToMeta};
+use tandem_protocol::message::{ClusterRequest, ReplicationChange};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
@@ -26,8 +26,6 @@ use tandem_replication::effect::ResyncCapacity;
 use self::damage::DamageFault;
 use self::lasting::LastingFault;
 use self::majority::MajorityFault;
-use super::network::{Channel, Payload};
-use super::stats::counts::Count;
 use super::world::{Event, World};
 use super::{Node, Process};
 use crate::named_enum::named_enum;
@@ -78,9 +76,6 @@ pub enum Fault {
     Stop(ServerId),
     /// Delays all completions of the server's store for this long.
     Stall(ServerId, Span),
-    /// A stall that the server reports as a hung disk at once, so that a short run includes the
-    /// metaserver's reaction (rule 16).
-    Hang(ServerId, Span),
     Mend(Node, Node),
     MendAll,
     /// Sets the disk usage level that the server measures.
@@ -151,7 +146,7 @@ impl Fault {
             Fault::Flap(..) => Some(FaultCategory::Flap),
             Fault::Isolate(_) => Some(FaultCategory::Isolate),
             Fault::Stop(_) => Some(FaultCategory::Stop),
-            Fault::Stall(..) | Fault::Hang(..) => Some(FaultCategory::Stall),
+            Fault::Stall(..) => Some(FaultCategory::Stall),
             _ => None,
         }
     }
@@ -165,7 +160,6 @@ impl Fault {
             | Fault::Isolate(node) => [Some(node), None],
             Fault::Stop(server)
             | Fault::Stall(server, _)
-            | Fault::Hang(server, _)
             | Fault::Wipe(server)
             | Fault::DamageLog(server)
             | Fault::PutBack(server) => [Some(Node::Server(server)), None],
@@ -296,7 +290,6 @@ impl World {
                 self.ask_to_stop(server);
             }
             Fault::Stall(server, span) => self.stall(server, span),
-            Fault::Hang(server, span) => self.hang(server, span),
             Fault::Mend(one, other) => {
                 self.mend(one, other);
                 self.mend(other, one);
@@ -425,16 +418,6 @@ impl World {
         let until = self.now() + span;
         if let Some(running) = self.running_mut(server) {
             running.completed_last = running.completed_last.max(until);
-        }
-    }
-
-    fn hang(&mut self, server: ServerId, span: Span) {
-        self.stall(server, span);
-        let node = Node::Server(server);
-        let Some(link) = self.meta_link(server).filter(|_| !self.is_frozen(node)) else { return };
-        self.counts.add(Count::HungDiskReports, 1);
-        for latency in [SlowDisk::HUNG_AFTER, SlowDisk::HUNG_AFTER + SlowDisk::REPORT_INTERVAL] {
-            self.send(link, node, Channel::Control, Payload::ToMeta(ToMeta::SlowDisk(latency)));
         }
     }
 

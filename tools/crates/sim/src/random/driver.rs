@@ -383,7 +383,6 @@ impl RandomDriver<'_> {
             }
             FaultCategory::Isolate => Fault::Isolate(node),
             FaultCategory::Stop => Fault::Stop(server),
-            FaultCategory::Stall if effects < 3 => Fault::Hang(server, frozen),
             FaultCategory::Stall => Fault::Stall(server, frozen),
         }
     }

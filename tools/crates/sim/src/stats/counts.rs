@@ -154,8 +154,6 @@ named_enum! {
         ObstaclesNamed = "obstacles_named",
         /// Resyncs that were made to take longer than the period of their learner's disk stalls.
         StalledResyncs = "stalled_resyncs",
-        /// Stalls that a server reported as a hung disk.
-        HungDiskReports = "hung_disk_reports",
         /// Replies to Redis clients, including errors.
         RedisReplies = "redis_replies",
         /// Replies of `TRYAGAIN` or `UNCERTAIN`.
