@@ -3,6 +3,8 @@
 //! A key set with a placement must have all replicas, on servers that reach its primary, and accept
 //! a write. Any other key set must serve a read, and have its obstacle in the status.
 
+use std::panic::resume_unwind;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -43,7 +45,7 @@ impl<'a> RecoveryCheck<'a> {
     pub fn shortfall(&self) -> Result<(), String> {
         let status = self.observer.status()?;
         let servers = Vec::from_iter(self.cluster.config.servers().iter().map(|it| it.id));
-        for SetStatus { set, configuration, .. } in &status.sets {
+        let check = |SetStatus { set, configuration, .. }: &SetStatus| {
             let members = configuration.iter().flat_map(|it| it.members());
             let members = Vec::from_iter(members.map(|member| member.server));
             let layout = Layout {
@@ -55,11 +57,14 @@ impl<'a> RecoveryCheck<'a> {
             };
             let prospect = layout.prospect();
             let checked = self.check_key_set(*set, prospect, is_replicated(&layout));
-            checked.map_err(|it| {
-                format!("key set {set} on {members:?} can be {prospect:?}, but {it}")
-            })?;
-        }
-        Ok(())
+            checked
+                .map_err(|it| format!("key set {set} on {members:?} can be {prospect:?}, but {it}"))
+        };
+        // On a busy machine, consecutive requests would take most of the time between two stalls.
+        thread::scope(|scope| {
+            let threads = Vec::from_iter(status.sets.iter().map(|set| scope.spawn(|| check(set))));
+            threads.into_iter().try_for_each(|it| it.join().unwrap_or_else(|it| resume_unwind(it)))
+        })
     }
 
     fn check_key_set(
