@@ -15,6 +15,7 @@ use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::types::{KeySet, Member, RecoveryId};
 
 use super::batch::{BatchHeader, MessageBatch};
+use super::links::ServerPair;
 use super::{Repair, copy_secondary, recovery};
 use crate::context::{ClusterStateRef, MetaContext};
 use crate::placement::Placement;
@@ -126,10 +127,16 @@ impl Repair {
             .chain(rejoining.map(|it| (it, LearnerPurpose::Rejoin)))
             .chain(state.missing_replicas(set).map(|it| (it, LearnerPurpose::ReachTarget)));
         let wanted = wanted.filter(|&(it, _)| !self.lacks_space(state, placement, set, it));
-        // A stalled copy must not hold up the key set's other missing replicas.
+        // A stalled copy must not hold up the key set's other missing replicas: they take turns.
         let current = self.epoch(set).copy.map(|command| command.subject);
         let best = wanted.min_by_key(|&(it, purpose)| {
-            (self.is_stalled(state, set, it), purpose, Some(it) != current)
+            let pair = ServerPair::new(configuration.primary.server, it.server);
+            (
+                self.is_stalled(state, set, it),
+                purpose,
+                Some(it) != current,
+                self.links.last_stall(pair),
+            )
         });
         best.map(|(learner, _)| learner).or_else(|| {
             // If all members are shutting down, another server has to hold the key set meanwhile.

@@ -254,6 +254,13 @@ impl Repair {
         })
     }
 
+    /// Like `is_doubtful`, but also for a copy that waits for its turn.
+    pub(super) fn has_stalled(&self, state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
+        self.copy_to(state, set, learner).is_some_and(|(pair, copy)| {
+            self.links.is_avoided(state.now, pair) && copy.is_none_or(|it| it.received_bytes == 0)
+        })
+    }
+
     /// Whether the copy to `learner` has recently stalled on its full disk.
     pub(super) fn ran_out_of_space(
         &self,

@@ -61,10 +61,12 @@ impl Repair {
         self.epoch(set).handover.map(|it| (it.subject.server, now.since(it.issued)))
     }
 
-    /// Whether `set` has missing replicas, and the copies of all of them have stalled.
+    /// Whether `set` has missing replicas, and the copies of all of them have stalled. They take
+    /// turns, so only one of those stalls needs to be recent.
     fn are_copies_stalled(&self, state: ClusterStateRef, set: KeySet) -> bool {
-        let mut missing = state.missing_replicas(set).peekable();
-        missing.peek().is_some() && missing.all(|learner| self.is_stalled(state, set, learner))
+        let is_stalled = |learner| self.is_stalled(state, set, learner);
+        let has_stalled = |learner| is_stalled(learner) || self.has_stalled(state, set, learner);
+        state.missing_replicas(set).any(is_stalled) && state.missing_replicas(set).all(has_stalled)
     }
 
     /// The secondary that should take over `set` now, if any.

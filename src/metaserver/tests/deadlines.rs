@@ -133,6 +133,20 @@ fn another_primary_reaches_the_learner_if_every_server_is_needed() {
     }
 }
 
+/// The copies take turns, so the stall of one is old when the next one stalls.
+#[test]
+fn another_primary_reaches_several_learners_that_the_first_one_misses() {
+    for servers in 4..=5 {
+        let mut cluster = MetaHarness::initialized(settings(servers, 1, servers));
+        assert_eq!(cluster.configuration(0).primary.server, ServerId(1));
+        (3..=servers).for_each(|other| cut(&mut cluster, 1, other));
+        assert_eq!(cluster.configuration(0).copies(), 2);
+        cluster.run(cluster.settings.stall_timeout().scaled(servers.into(), 1));
+        assert_eq!(cluster.configuration(0).primary.server, ServerId(2), "{servers} servers");
+        assert!(cluster.is_redundant());
+    }
+}
+
 #[test]
 fn balancing_waits_until_a_server_can_connect_across_a_cut_link() {
     let mut cluster = MetaHarness::initialized(settings(3, 6, 3));
