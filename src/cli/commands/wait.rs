@@ -87,23 +87,15 @@ impl ClientTask for Args {
                     (last, has_responded) = (Some(reason), false);
                     exit = Exit::Unavailable;
                 }
-                Ok(status)
-                    if status::is_ready(&status)
-                        && let Ok(overview) = block_on(status::fetch(context, context.timeout))
-                        && let Some(reason) = explain_hung_member(&overview) =>
-                {
+                Ok(status) if status::is_ready(&status) => {
+                    let overview = block_on(status::fetch(context, context.timeout));
+                    let Ok(Some(reason)) = overview.as_ref().map(explain_hung_member) else {
+                        return self.report_ready(context, overview);
+                    };
                     (last, has_responded) = (Some(reason), true);
                     if self.health.exit_code {
-                        exit = status::health(&overview);
+                        exit = status::health(&overview?);
                     }
-                }
-                Ok(status) if status::is_ready(&status) => {
-                    warn_about_losses(context);
-                    let health = warn_about_damage(context);
-                    if context.format == OutputFormat::Json {
-                        output::json(&json!({ "ready": true }))?;
-                    }
-                    return if self.health.exit_code { health } else { Ok(Exit::Success) };
                 }
                 Ok(status) => {
                     let overview = Overview { status, ..Overview::default() };
@@ -137,6 +129,22 @@ impl ClientTask for Args {
         }
         let message = format!("timed out waiting for the cluster to become ready: {reason}");
         Err(CommandError { exit, message })
+    }
+}
+
+impl Args {
+    /// Only `--exit-code` depends on the overview, so only then is its failure an error.
+    fn report_ready(
+        &self,
+        context: &CommandContext,
+        overview: Result<Overview, CommandError>,
+    ) -> Result<Exit, CommandError> {
+        warn_about_losses(context);
+        let health = overview.map(|overview| warn_about_damage(&overview));
+        if context.format == OutputFormat::Json {
+            output::json(&json!({ "ready": true }))?;
+        }
+        if self.health.exit_code { health } else { Ok(Exit::Success) }
     }
 }
 
@@ -193,13 +201,12 @@ fn lagging_processes(overview: &Overview, own: CertificateValidity) -> Vec<Strin
 }
 
 /// A ready cluster may still have damaged keys. Returns their exit code.
-fn warn_about_damage(context: &CommandContext) -> Result<Exit, CommandError> {
-    let overview = block_on(status::fetch(context, context.timeout))?;
-    let damage = status::integrity::damage_table(&overview);
+fn warn_about_damage(overview: &Overview) -> Exit {
+    let damage = status::integrity::damage_table(overview);
     if !damage.is_empty() {
         print_stderr(format_args!("tandem: {}", damage.trim()));
     }
-    Ok(status::damage_health(&overview))
+    status::damage_health(overview)
 }
 
 /// A ready cluster may still have lost acknowledged writes, which deserves a warning.
