@@ -477,6 +477,8 @@ mutants! {
         "commits never wait for a learner that keeps falling behind";
     HungLookupIgnored "hung-lookup-ignored"
         "a primary whose disk hangs keeps its role while it has no write to log";
+    StalledResyncDelaysStop "stalled-resync-delays-stop"
+        "a stopping server waits forever for a learner that stores nothing";
     AbandonedCopyKept "abandoned-copy-kept"
         "a learner keeps the data of a copy that the metaserver has cancelled";
     ProposedCopyDropped "proposed-copy-dropped"

@@ -266,6 +266,10 @@ impl Replica {
         self.role.as_primary().is_some_and(Primary::is_resyncing_learner)
     }
 
+    pub(crate) fn last_chunk_stored(&self) -> Option<Time> {
+        self.role.as_primary()?.last_chunk_stored()
+    }
+
     /// The status of the write that was acknowledged at position `write`. This is a read, so the
     /// result is `None` unless this replica serves reads.
     pub(crate) fn write_status(

@@ -12,6 +12,7 @@
 //! leaving and halts instead. Its next process resumes those roles.
 
 use tandem_protocol::message::ToMeta;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::KeySet;
@@ -27,7 +28,11 @@ use crate::replica::Replica;
 /// usually allow ten seconds for a shutdown.
 const TAKEOVER_TIMEOUT: Span = Span::from_millis(5_000);
 
-/// Requests in progress then have this long to finish.
+/// Resyncs are no longer progress once no learner has stored a chunk for this long. A learner may
+/// pause for a few seconds, but one with a full or hung disk would delay the exit forever.
+const RESYNC_STALL_TIMEOUT: Span = Span::from_millis(20_000);
+
+/// When a leaving server halts, requests in progress have this long to finish.
 const DRAIN_TIMEOUT: Span = Span::from_millis(1_000);
 
 /// The progress of a worker's shutdown.
@@ -56,6 +61,8 @@ struct GracefulLeaveProgress {
     memberships: usize,
     /// When that number last fell, or a resync to a successor was last in progress.
     last_progress: Time,
+    /// When a learner last stored a chunk, or else the start.
+    last_chunk_stored: Time,
     last_request: Option<Time>,
     /// The metaserver has confirmed that no configuration names this server, now or later.
     is_released: bool,
@@ -82,6 +89,7 @@ impl WorkerShutdown {
             started: now,
             memberships: usize::MAX,
             last_progress: now,
+            last_chunk_stored: now,
             last_request: None,
             is_released: false,
             is_delay_reported: false,
@@ -182,10 +190,15 @@ impl GracefulLeaveProgress {
             self.last_request = Some(now);
             effects.push(WorkerEffect::SendMeta { message: ToMeta::Leaving });
         }
+        let stored = replicas.iter().filter_map(Replica::last_chunk_stored);
+        self.last_chunk_stored = stored.fold(self.last_chunk_stored, Time::max);
+        let is_stalled = now.since(self.last_chunk_stored) >= RESYNC_STALL_TIMEOUT
+            && !planted(Mutant::StalledResyncDelaysStop);
         // A learner of this server is about to take over. Resyncs to this server are not progress:
         // other servers that are stopping too may start and abort them.
+        let has_successor = !is_stalled && replicas.iter().any(Replica::is_resyncing_learner);
         let memberships = replicas.iter().filter(|it| it.is_member()).count();
-        if memberships < self.memberships || replicas.iter().any(Replica::is_resyncing_learner) {
+        if memberships < self.memberships || has_successor {
             self.memberships = self.memberships.min(memberships);
             self.last_progress = now;
         }

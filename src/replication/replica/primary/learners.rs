@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{CopyRunId, LinkId, Member, RecoveryId, ReplicationLogEntry};
 
 use super::Primary;
@@ -17,6 +18,11 @@ use crate::replica::state::ReplicaState;
 impl Primary {
     pub fn is_resyncing_learner(&self) -> bool {
         self.followers.values().any(|it| it.resync.as_ref().is_some_and(Resync::is_started))
+    }
+
+    /// When any learner last stored a chunk.
+    pub fn last_chunk_stored(&self) -> Option<Time> {
+        self.followers.values().filter_map(|it| it.resync.as_ref()?.last_stored()).max()
     }
 
     /// Adds a learner and starts its resync, unless it is a follower already.

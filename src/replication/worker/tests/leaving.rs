@@ -1,23 +1,30 @@
-//! Goal: a server that stops together with all others exits in time, whatever the others start in
-//! the meantime.
-//! Method: a server that is a member of one key set and a learner of another. The resync is aborted
-//! while the server waits for a successor.
+//! Goal: a stopping server exits in time, unless another one is taking over.
+//! Method: a durable server is asked to stop during a resync to or from it, which then gets nowhere.
 
-use tandem_protocol::message::DiskIdentity;
-use tandem_protocol::types::{DiskGeneration, KeySet, StateDirectoryId};
+use tandem_protocol::message::{DiskIdentity, ResyncFlowState};
+use tandem_protocol::types::{DiskGeneration, Key, KeySet, StateDirectoryId};
 
 use super::*;
 
 const OTHER: KeySet = KeySet(1);
 
-#[test]
-fn an_aborted_resync_does_not_delay_the_exit() {
+fn durable_worker(key_sets: u16) -> WorkerHarness {
     let disk = Some(DiskIdentity {
         directory_id: StateDirectoryId([7; 16]),
         generation: DiskGeneration(1),
     });
-    let mut harness =
-        WorkerHarness::of(WorkerSettings { disk, ..settings(ServerLimits::default(), 2) });
+    WorkerHarness::of(WorkerSettings { disk, ..settings(ServerLimits::default(), key_sets) })
+}
+
+/// Whether the worker has given up waiting, and exits with its roles.
+fn kept(harness: &WorkerHarness) -> bool {
+    let mut effects = harness.effects.iter();
+    effects.any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Kept { .. } }))
+}
+
+#[test]
+fn an_aborted_resync_does_not_delay_the_exit() {
+    let mut harness = durable_worker(2);
     harness.accept(9, 20);
     harness.peer(20, harness.new_epoch(configuration(1, 9, &[1]), 0, 0));
     harness.learn_for([OTHER], configuration(1, 9, &[3]));
@@ -32,16 +39,47 @@ fn an_aborted_resync_does_not_delay_the_exit() {
     harness.peer(20, start);
     assert!(harness.worker.replica(OTHER).is_some_and(|it| it.is_learner()));
     harness.input(WorkerInput::Stop);
-    let kept = |harness: &WorkerHarness| {
-        harness
-            .effects
-            .iter()
-            .any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Kept { .. } }))
-    };
     harness.pass(4_900);
     assert!(!kept(&harness), "another server may still take over");
     harness.learn_for([OTHER], configuration(2, 3, &[]));
     harness.settle();
     harness.pass(200);
     assert!(kept(&harness), "others stop as well, and this waits for a host that is going down");
+}
+
+/// The learner on link 30 pauses its resync, and keeps answering.
+fn pause_resync(harness: &mut WorkerHarness, seconds: u64) {
+    let (run, flow) = (harness.first_run(), ResyncFlowState::Paused);
+    harness.peer(30, PeerMessage::ResyncFlow { set: SET, run, flow });
+    for _ in 0..10 * seconds {
+        harness.learn(configuration(1, 1, &[]), &[]);
+        harness.peer(30, harness.ack(1, 0));
+        harness.pass(100);
+    }
+}
+
+#[test]
+fn only_a_resync_that_advances_delays_the_exit() {
+    let mut harness = durable_worker(1);
+    harness.learn(configuration(1, 1, &[]), &[]);
+    harness.settle();
+    harness.add_learner(1, 3);
+    harness.up(3, 30);
+    harness.peer(30, harness.ack(1, 0));
+    harness.input(WorkerInput::Stop);
+    let run = harness.first_run();
+    for key in ["a", "b", "c"] {
+        let token = harness.range_read_tokens().last().expect("a chunk is being read");
+        let (applied, through) = (Op(0), Some(Key::from(key)));
+        let done =
+            WorkerInput::RangeDone { set: SET, token, applied, records: Vec::new(), through };
+        harness.input(done);
+        harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through: Some(Key::from(key)) });
+        pause_resync(&mut harness, 15);
+        assert!(!kept(&harness), "the learner has stored a chunk 15 s ago");
+        let flow = ResyncFlowState::Running;
+        harness.peer(30, PeerMessage::ResyncFlow { set: SET, run, flow });
+    }
+    pause_resync(&mut harness, 11);
+    assert!(kept(&harness), "the learner has stored nothing for 26 s");
 }

@@ -68,6 +68,8 @@ pub struct Resync {
     lost_keys: BTreeMap<Key, Op>,
     /// When the last chunk was acknowledged, or the first one was requested.
     last_progress: Time,
+    /// When the learner last stored a chunk of this attempt.
+    last_stored: Option<Time>,
     /// The last op and the size of each unacknowledged `Prepare`.
     unacknowledged: VecDeque<(Op, usize)>,
     unacknowledged_bytes: usize,
@@ -111,6 +113,7 @@ impl Resync {
             changes_end: Op(0),
             lost_keys: BTreeMap::new(),
             last_progress: not_before,
+            last_stored: None,
             unacknowledged: VecDeque::new(),
             unacknowledged_bytes: 0,
             copied: ResyncStats::default(),
@@ -124,6 +127,10 @@ impl Resync {
 
     pub fn started_at(&self) -> Time {
         self.started_at
+    }
+
+    pub fn last_stored(&self) -> Option<Time> {
+        self.last_stored
     }
 
     pub fn is_sending(&self) -> bool {
@@ -256,6 +263,7 @@ impl Resync {
     /// State-space reduction: see `explore`.
     pub fn forget_progress(&mut self) {
         self.last_progress = NO_TIME;
+        self.last_stored = None;
         self.copied = ResyncStats::default();
     }
 

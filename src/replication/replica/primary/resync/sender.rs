@@ -407,6 +407,7 @@ impl<'a> ChunkSender<'a> {
         chunks.in_flight.pop_front();
         *self.last_heard = ctx.now;
         self.resync.last_progress = ctx.now;
+        self.resync.last_stored = Some(ctx.now);
         if is_last {
             self.resync.stage = ResyncStage::Complete { since: ctx.now };
             let ChunkSender { state, learner, resync: &mut Resync { copied, .. }, .. } = self;
