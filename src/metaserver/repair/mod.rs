@@ -150,7 +150,7 @@ impl Repair {
             self.copy_primary(cx.state(), &mut queue, &mut batch);
             self.copy_secondary(cx, &mut queue, &mut batch);
         }
-        self.resume(cx.state(), agenda, &mut batch);
+        self.resume(cx.state(), agenda, placement, &mut batch);
         self.notify_surplus(cx.state(), agenda, &mut batch);
         batch.send(cx.ledger, cx.outbox);
         self.advance_recoveries(cx);

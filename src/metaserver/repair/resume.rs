@@ -14,6 +14,7 @@ use tandem_protocol::types::{KeySet, Member, ServerId};
 use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, recovery};
 use crate::context::ClusterStateRef;
+use crate::placement::Placement;
 use crate::retry::RetriedCommand;
 use crate::scheduler::ReconcileQueue;
 
@@ -28,6 +29,7 @@ impl Repair {
         &mut self,
         state: ClusterStateRef,
         agenda: &ReconcileQueue,
+        placement: &Placement,
         batch: &mut MessageBatch,
     ) {
         let now = state.now;
@@ -36,7 +38,7 @@ impl Repair {
         let mut active = 0;
         let mut waiting = Vec::new();
         for set in agenda.sets() {
-            let successor = self.next_primary(state, set, is_mass_failure);
+            let successor = self.next_primary(state, placement, set, is_mass_failure);
             let handover = &mut self.epoch_mut(set).handover;
             handover.take_if(|command| Some(command.subject) != successor);
             let Some(to) = successor else { continue };
@@ -62,17 +64,27 @@ impl Repair {
     }
 
     /// Whether `set` has missing replicas, and the copies of all of them have stalled. They take
-    /// turns, so only one of those stalls needs to be recent.
-    fn are_copies_stalled(&self, state: ClusterStateRef, set: KeySet) -> bool {
+    /// turns, so only one of those stalls needs to be recent. A full server gets no turn.
+    fn are_copies_stalled(
+        &self,
+        state: ClusterStateRef,
+        placement: &Placement,
+        set: KeySet,
+    ) -> bool {
         let is_stalled = |learner| self.is_stalled(state, set, learner);
-        let has_stalled = |learner| is_stalled(learner) || self.has_stalled(state, set, learner);
-        state.missing_replicas(set).any(is_stalled) && state.missing_replicas(set).all(has_stalled)
+        let is_blocked = |learner| {
+            is_stalled(learner)
+                || self.has_stalled(state, set, learner)
+                || self.lacks_space(state, placement, set, learner)
+        };
+        state.missing_replicas(set).any(is_stalled) && state.missing_replicas(set).all(is_blocked)
     }
 
     /// The secondary that should take over `set` now, if any.
     fn next_primary(
         &self,
         state: ClusterStateRef,
+        placement: &Placement,
         set: KeySet,
         is_mass_failure: bool,
     ) -> Option<Member> {
@@ -101,7 +113,7 @@ impl Repair {
         // Another primary may reach a learner that this one does not (rule 80).
         let is_copying = (!state.is_fully_replicated(set)
             || recovery::awaits_copies(state.ledger, set))
-            && !self.are_copies_stalled(state, set);
+            && !self.are_copies_stalled(state, placement, set);
         let must_wait = is_mass_failure
             || state.now < self.set(set).resume_after
             || is_copying

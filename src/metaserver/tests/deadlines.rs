@@ -148,6 +148,20 @@ fn another_primary_reaches_several_learners_that_the_first_one_misses() {
 }
 
 #[test]
+fn a_full_server_does_not_keep_another_primary_from_reaching_a_learner() {
+    let mut cluster = MetaHarness::initialized(settings(4, 1, 4));
+    // Server 4 returns without its data, and is full.
+    cluster.kill(4);
+    cut(&mut cluster, 1, 3);
+    cluster.start(ServerId(4));
+    report_level(&mut cluster, 4, SpaceLevel::Hard);
+    assert_eq!(cluster.configuration(0).copies(), 2);
+    cluster.run(cluster.settings.stall_timeout().scaled(4, 1));
+    let repaired = cluster.configuration(0);
+    assert_eq!((repaired.primary.server, repaired.copies()), (ServerId(2), 3));
+}
+
+#[test]
 fn balancing_waits_until_a_server_can_connect_across_a_cut_link() {
     let mut cluster = MetaHarness::initialized(settings(3, 6, 3));
     cut(&mut cluster, 1, 3);
