@@ -46,14 +46,12 @@ pub struct MetaOptions {
 /// A disk can stall for seconds and recover, so a short `replace_after` must not end a copy.
 const STALL_TIMEOUT_MIN: Span = Span::from_millis(10_000);
 
-/// A long `replace_after` is meant for servers that are down, not for repairs that are stuck.
-const STALL_TIMEOUT_MAX: Span = Span::from_millis(60_000);
-
 impl MetaOptions {
     /// How long a copy or a handover may make no progress before it gets a second choice (rule 80).
     #[must_use]
     pub fn stall_timeout(&self) -> Span {
-        self.replace_after.clamp(STALL_TIMEOUT_MIN, STALL_TIMEOUT_MAX).max(self.timing.stuck())
+        let shortest = STALL_TIMEOUT_MIN.max(self.timing.stuck());
+        self.replace_after.clamp(shortest, self.timing.stall_timeout_max())
     }
 
     /// The Unix time at `now`, in milliseconds.

@@ -23,6 +23,9 @@ pub const METASERVER_SILENCE: Span = Span::from_millis(1_000);
 /// second after a failure, and an idle server redials within two (rule 66).
 const TAKEOVER_GRACE: Span = Span::from_millis(500);
 
+/// A long `replace_after` is meant for servers that are down, not for repairs that are stuck.
+const STALL_TIMEOUT_MAX: Span = Span::from_millis(60_000);
+
 /// The intervals and timeouts of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct Timing {
@@ -119,6 +122,12 @@ impl Timing {
     #[must_use]
     pub fn stuck(&self) -> Span {
         self.complain.scaled(5, 1)
+    }
+
+    /// The upper limit of the metaserver's stall timeout (rule 80), whatever `replace_after` is.
+    #[must_use]
+    pub fn stall_timeout_max(&self) -> Span {
+        STALL_TIMEOUT_MAX.max(self.stuck())
     }
 
     /// The longest time for which a server delays a sync as backpressure while its store catches

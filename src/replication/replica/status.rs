@@ -262,12 +262,8 @@ impl Replica {
         self.role.as_primary().into_iter().flat_map(move |it| it.leases_older_than(now, age))
     }
 
-    pub(crate) fn is_resyncing_learner(&self) -> bool {
-        self.role.as_primary().is_some_and(Primary::is_resyncing_learner)
-    }
-
-    pub(crate) fn last_chunk_stored(&self) -> Option<Time> {
-        self.role.as_primary()?.last_chunk_stored()
+    pub(crate) fn resyncing_learners(&self) -> impl Iterator<Item = (Member, Option<Time>)> {
+        self.role.as_primary().into_iter().flat_map(Primary::resyncing_learners)
     }
 
     /// The status of the write that was acknowledged at position `write`. This is a read, so the

@@ -11,11 +11,13 @@
 //! A durable server whose roles no other server takes over, as when a whole host shuts down, stops
 //! leaving and halts instead. Its next process resumes those roles.
 
+use std::collections::BTreeSet;
+
 use tandem_protocol::message::ToMeta;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::KeySet;
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::Worker;
 use super::replicas::WorkerReplicas;
@@ -28,9 +30,9 @@ use crate::replica::Replica;
 /// usually allow ten seconds for a shutdown.
 const TAKEOVER_TIMEOUT: Span = Span::from_millis(5_000);
 
-/// Resyncs are no longer progress once no learner has stored a chunk for this long. A learner may
-/// pause for a few seconds, but one with a full or hung disk would delay the exit forever.
-const RESYNC_STALL_TIMEOUT: Span = Span::from_millis(20_000);
+/// A stalled resync delays the exit for this much longer than the metaserver may take to choose
+/// another receiver (rule 80).
+const SECOND_CHOICE_MARGIN: Span = Span::from_millis(15_000);
 
 /// When a leaving server halts, requests in progress have this long to finish.
 const DRAIN_TIMEOUT: Span = Span::from_millis(1_000);
@@ -61,8 +63,10 @@ struct GracefulLeaveProgress {
     memberships: usize,
     /// When that number last fell, or a resync to a successor was last in progress.
     last_progress: Time,
-    /// When a learner last stored a chunk, or else the start.
-    last_chunk_stored: Time,
+    /// The servers to which each key set's resync has been tried.
+    receivers: BTreeSet<(KeySet, ServerId)>,
+    /// When a learner last stored a chunk, or a key set got a new receiver.
+    last_resync_progress: Time,
     last_request: Option<Time>,
     /// The metaserver has confirmed that no configuration names this server, now or later.
     is_released: bool,
@@ -89,7 +93,8 @@ impl WorkerShutdown {
             started: now,
             memberships: usize::MAX,
             last_progress: now,
-            last_chunk_stored: now,
+            receivers: BTreeSet::new(),
+            last_resync_progress: now,
             last_request: None,
             is_released: false,
             is_delay_reported: false,
@@ -190,18 +195,33 @@ impl GracefulLeaveProgress {
             self.last_request = Some(now);
             effects.push(WorkerEffect::SendMeta { message: ToMeta::Leaving });
         }
-        let stored = replicas.iter().filter_map(Replica::last_chunk_stored);
-        self.last_chunk_stored = stored.fold(self.last_chunk_stored, Time::max);
-        let is_stalled = now.since(self.last_chunk_stored) >= RESYNC_STALL_TIMEOUT
-            && !planted(Mutant::StalledResyncDelaysStop);
-        // A learner of this server is about to take over. Resyncs to this server are not progress:
-        // other servers that are stopping too may start and abort them.
-        let has_successor = !is_stalled && replicas.iter().any(Replica::is_resyncing_learner);
+        let has_successor = self.track_resyncs(now, timing, replicas);
         let memberships = replicas.iter().filter(|it| it.is_member()).count();
         if memberships < self.memberships || has_successor {
             self.memberships = self.memberships.min(memberships);
             self.last_progress = now;
         }
+    }
+
+    /// Whether a learner of this server may be about to take over. Resyncs to this server do not
+    /// count: other servers that are stopping too may start and abort them. Stalled receivers take
+    /// turns forever, so only the first turn of each is progress.
+    fn track_resyncs(&mut self, now: Time, timing: &Timing, replicas: &WorkerReplicas) -> bool {
+        let mut is_resyncing = false;
+        for replica in replicas.iter() {
+            for (learner, last_stored) in replica.resyncing_learners() {
+                is_resyncing = true;
+                if self.receivers.insert((replica.set(), learner.server)) {
+                    self.last_resync_progress = now;
+                } else if let Some(at) = last_stored {
+                    self.last_resync_progress = self.last_resync_progress.max(at);
+                }
+            }
+        }
+        let timeout = timing.stall_timeout_max() + SECOND_CHOICE_MARGIN;
+        let is_stalled = now.since(self.last_resync_progress) >= timeout
+            && !planted(Mutant::StalledResyncDelaysStop);
+        is_resyncing && !is_stalled
     }
 }
 

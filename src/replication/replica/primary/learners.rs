@@ -16,13 +16,12 @@ use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 impl Primary {
-    pub fn is_resyncing_learner(&self) -> bool {
-        self.followers.values().any(|it| it.resync.as_ref().is_some_and(Resync::is_started))
-    }
-
-    /// When any learner last stored a chunk.
-    pub fn last_chunk_stored(&self) -> Option<Time> {
-        self.followers.values().filter_map(|it| it.resync.as_ref()?.last_stored()).max()
+    /// The learners whose resyncs have started, and when each last stored a chunk.
+    pub fn resyncing_learners(&self) -> impl Iterator<Item = (Member, Option<Time>)> {
+        self.followers.iter().filter_map(|(learner, follower)| {
+            let resync = follower.resync.as_ref().filter(|it| it.is_started())?;
+            Some((learner, resync.last_stored()))
+        })
     }
 
     /// Adds a learner and starts its resync, unless it is a follower already.

@@ -47,13 +47,18 @@ fn an_aborted_resync_does_not_delay_the_exit() {
     assert!(kept(&harness), "others stop as well, and this waits for a host that is going down");
 }
 
-/// The learner on link 30 pauses its resync, and keeps answering.
-fn pause_resync(harness: &mut WorkerHarness, seconds: u64) {
-    let (run, flow) = (harness.first_run(), ResyncFlowState::Paused);
-    harness.peer(30, PeerMessage::ResyncFlow { set: SET, run, flow });
+/// `learner` pauses the latest resync, and keeps answering.
+fn pause_resync(harness: &mut WorkerHarness, learner: u16, seconds: u64) {
+    let runs = harness.sent().filter_map(|message| match message {
+        PeerMessage::RunStart { run, .. } => Some(*run),
+        _ => None,
+    });
+    let (run, flow) = (runs.last().expect("a resync has started"), ResyncFlowState::Paused);
+    let link = 10 * u64::from(learner);
+    harness.peer(link, PeerMessage::ResyncFlow { set: SET, run, flow });
     for _ in 0..10 * seconds {
         harness.learn(configuration(1, 1, &[]), &[]);
-        harness.peer(30, harness.ack(1, 0));
+        harness.peer(link, harness.ack(1, 0));
         harness.pass(100);
     }
 }
@@ -75,11 +80,31 @@ fn only_a_resync_that_advances_delays_the_exit() {
             WorkerInput::RangeDone { set: SET, token, applied, records: Vec::new(), through };
         harness.input(done);
         harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through: Some(Key::from(key)) });
-        pause_resync(&mut harness, 15);
-        assert!(!kept(&harness), "the learner has stored a chunk 15 s ago");
+        pause_resync(&mut harness, 3, 70);
+        assert!(!kept(&harness), "the learner has stored a chunk 70 s ago");
         let flow = ResyncFlowState::Running;
         harness.peer(30, PeerMessage::ResyncFlow { set: SET, run, flow });
     }
-    pause_resync(&mut harness, 11);
-    assert!(kept(&harness), "the learner has stored nothing for 26 s");
+    pause_resync(&mut harness, 3, 11);
+    assert!(kept(&harness), "the learner has stored nothing for 81 s");
+}
+
+#[test]
+fn a_stopping_server_waits_for_each_receiver_once() {
+    let mut harness = durable_worker(1);
+    harness.learn(configuration(1, 1, &[]), &[]);
+    harness.settle();
+    harness.input(WorkerInput::Stop);
+    for (learner, seconds, is_kept) in
+        [(2, 62, false), (3, 62, false), (4, 62, false), (2, 20, true)]
+    {
+        let link = 10 * u64::from(learner);
+        harness.add_learner(1, learner);
+        harness.up(learner, link);
+        harness.peer(link, harness.ack(1, 0));
+        pause_resync(&mut harness, learner, seconds);
+        assert_eq!(kept(&harness), is_kept, "after {seconds} s with server {learner}");
+        let (learner, sets) = (member(learner), vec![SET]);
+        harness.input(WorkerInput::FromMeta(ToServer::CancelCopy { learner, sets }));
+    }
 }
