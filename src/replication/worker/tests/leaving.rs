@@ -1,5 +1,5 @@
 //! Goal: a stopping server exits in time, unless another one is taking over.
-//! Method: a durable server is asked to stop during a resync to or from it, which then gets nowhere.
+//! Method: a durable server is asked to stop during a resync to or from it, which then stalls.
 
 use tandem_protocol::message::{DiskIdentity, ResyncFlowState};
 use tandem_protocol::types::{DiskGeneration, Key, KeySet, StateDirectoryId};
