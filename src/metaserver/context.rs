@@ -94,6 +94,19 @@ impl ClusterStateRef<'_> {
         self.detector.downtime(self.now, self.ledger, server)
     }
 
+    /// How long `server` has been shutting down, if that exceeds the stall timeout (rule 80).
+    pub(crate) fn overdue_stop(&self, server: ServerId) -> Option<Span> {
+        self.ledger.live_member(server)?;
+        let elapsed = self.now.since(self.detector.leaving_since(server)?);
+        (elapsed >= self.options.stall_timeout()).then_some(elapsed)
+    }
+
+    /// How long placement has waited for `server`. One that keeps shutting down takes no replicas,
+    /// just like one that is down.
+    pub(crate) fn unavailable_for(&self, server: ServerId) -> Span {
+        self.downtime(server).max(self.overdue_stop(server).unwrap_or(Span::ZERO))
+    }
+
     /// Whether most servers were suspected at about the same time, which suggests that the
     /// metaserver itself is partitioned.
     pub(crate) fn is_mass_failure(&self) -> bool {

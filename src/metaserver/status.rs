@@ -165,8 +165,8 @@ impl StatusReporter<'_> {
         } else if !state.in_grace_period() && !self.has_receivers(row) {
             ShortageAction::NoRoom
         } else if !self.placement.is_vacating(state, server) {
-            let within =
-                Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
+            let waited = state.unavailable_for(server);
+            let within = Span(state.options.replace_after.0.saturating_sub(waited.0));
             ShortageAction::Replaced { within }
         } else if state.in_grace_period() {
             // Placement has not looked for other servers yet.

@@ -154,6 +154,7 @@ impl MetaServer {
             }
             ToMeta::Leaving => {
                 registry::on_leaving(cx.ledger, cx.outbox, link, member);
+                self.detector.on_leaving(now, member.server);
                 true
             }
             ToMeta::Left => {

@@ -40,6 +40,8 @@ pub(super) struct ServerHealth {
     /// The latest report on each replica, indexed by key set.
     reports: Vec<Option<ReceivedReport>>,
     suspected_since: Option<Time>,
+    /// When the server first requested to leave.
+    leaving_since: Option<Time>,
     /// The server's port refused a connection, and no heartbeat has arrived since.
     is_refused: bool,
     /// An administrator wants its replicas reassigned while it is down.
@@ -74,6 +76,7 @@ impl ServerHealth {
             lateness: LagEstimator::default(),
             reports: Vec::new(),
             suspected_since: None,
+            leaving_since: None,
             is_refused: false,
             is_abandoned: false,
         }
@@ -207,6 +210,14 @@ impl ServerHealth {
 
     pub(super) fn abandon(&mut self) {
         self.is_abandoned = true;
+    }
+
+    pub(super) fn leaving_since(&self) -> Option<Time> {
+        self.leaving_since
+    }
+
+    pub(super) fn mark_leaving(&mut self, now: Time) {
+        self.leaving_since.get_or_insert(now);
     }
 
     /// Records a worker's graceful shutdown. Returns how many workers have shut down.

@@ -213,6 +213,11 @@ impl FailureDetector {
         is_overdue
     }
 
+    /// `server` requests to leave. It repeats the request until it exits.
+    pub(crate) fn on_leaving(&mut self, now: Time, server: ServerId) {
+        self.servers.entry_or(server, || ServerHealth::new(now)).mark_leaving(now);
+    }
+
     /// A worker has shut down gracefully. Returns whether all workers of its server have.
     pub(crate) fn on_worker_left(
         &mut self,
@@ -298,6 +303,11 @@ impl FailureDetector {
             }
             Some(health) => now.since(health.last_seen()),
         }
+    }
+
+    /// When the latest incarnation of `server` requested to leave.
+    pub(crate) fn leaving_since(&self, server: ServerId) -> Option<Time> {
+        self.servers.get(&server)?.leaving_since()
     }
 
     /// Whether the host of `server` has rejected the probes of its port since its last heartbeat.

@@ -188,7 +188,7 @@ impl Placement {
 
     /// Whether the replicas of `server` should be reassigned to other servers.
     pub(crate) fn is_vacating(&self, state: ClusterStateRef, server: ServerId) -> bool {
-        let downtime = state.downtime(server);
+        let downtime = state.unavailable_for(server);
         downtime >= state.options.replace_after
             || (state.detector.is_abandoned(server) && downtime > Span::ZERO)
             || !self.is_active(state, server)

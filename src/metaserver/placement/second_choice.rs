@@ -79,7 +79,7 @@ impl Placement {
         let state = pass.state();
         let is_stuck = |server: ServerId| {
             self.usage.level(server) >= SpaceLevel::Hard
-                || state.downtime(server) >= state.options.replace_after
+                || state.unavailable_for(server) >= state.options.replace_after
         };
         let cancellation = |row: &SetRow| {
             let configuration = row.configuration.as_ref()?;

@@ -1,9 +1,9 @@
 //! Keeps every target at the replication factor, and free of servers that should hold nothing.
 //!
-//! The replicas of a server are spread evenly over the others when it has been down for
-//! `replace_after`, when an administrator replaces or drains it, when it is unlisted, and when it
-//! becomes a spare. A key set whose members are all down keeps its target, because it can only
-//! return with one of them.
+//! The replicas of a server are spread evenly over the others when it has been down or shutting
+//! down for `replace_after`, when an administrator replaces or drains it, when it is unlisted, and
+//! when it becomes a spare. A key set whose members are all down keeps its target, because it can
+//! only return with one of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -316,6 +316,33 @@ fn a_copy_that_stalls_on_a_full_server_waits_for_space_anywhere() {
     }
 }
 
+/// Server 1 shuts down, and never exits.
+fn with_endless_stop(servers: u16) -> MetaHarness {
+    let mut cluster = MetaHarness::initialized(settings(servers, 1, 2));
+    cluster.send(1, ToMeta::Leaving);
+    cluster.run(cluster.settings.stall_timeout().scaled(1, 2));
+    assert_eq!((holders(&mut cluster, 0), obstacles(&cluster)), (vec![2], vec![]));
+    cluster.run(cluster.settings.replace_after);
+    cluster
+}
+
+#[test]
+fn a_server_that_keeps_shutting_down_is_replaced() {
+    let mut cluster = with_endless_stop(3);
+    assert_eq!((holders(&mut cluster, 0), obstacles(&cluster)), (vec![2, 3], vec![]));
+}
+
+#[test]
+fn a_server_that_keeps_shutting_down_without_a_replacement_is_an_obstacle() {
+    let mut cluster = with_endless_stop(2);
+    assert_eq!(obstacles(&cluster), [Obstacle::NoReceiver]);
+    cluster.send(1, ToMeta::Left);
+    cluster.fake(1).up = false;
+    cluster.start(ServerId(1));
+    cluster.until("the next process has the replica", MetaHarness::is_redundant);
+    assert_eq!(obstacles(&cluster), []);
+}
+
 #[test]
 fn dead_servers_without_a_replacement_are_named() {
     let options = MetaOptions { durable: true, ..settings(2, 1, 2) };
