@@ -4,9 +4,10 @@
 //! deadline is not on the duration of a copy, but on the time in which it makes no progress. A
 //! stalled copy continues until placement finds a second choice.
 //!
-//! Invariant: the timer outlasts epochs and restarts of the learner, and the progress that can
-//! reset it is bounded. So a copy that never finishes always stalls.
+//! Invariant: the timer outlasts epochs, restarts of the learner and other copies, and the progress
+//! that can reset it is bounded. So a copy that never finishes always stalls.
 
+use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
 use tandem_protocol::message::ReplicaActivity;
@@ -31,14 +32,18 @@ const RELAPSES_MAX: u32 = 5;
 /// Two intervals of a learner's reports.
 const REPORT_VALIDITY: Span = Span::from_millis(2_000);
 
-/// The latest copy of one key set.
+/// The copies of one key set.
 #[derive(Clone, Debug, Default)]
-pub(super) struct LatestCopy(Option<CopyProgress>);
+pub(super) struct CopyTimers {
+    latest: Option<CopyProgress>,
+    /// The idle time of each copy that gave way to another one before it had stalled.
+    interrupted: BTreeMap<ServerPair, Span>,
+}
 
 /// The timers affect nothing before a stall, so the model checker need not tell them apart.
-impl Hash for LatestCopy {
+impl Hash for CopyTimers {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        self.0.filter(|copy| copy.is_stalled).map(|copy| copy.learner).hash(hasher);
+        self.latest.filter(|copy| copy.is_stalled).map(|copy| copy.learner).hash(hasher);
     }
 }
 
@@ -97,8 +102,13 @@ impl Repair {
     /// A command to copy `set` to `learner` is about to be sent.
     pub(super) fn start_timer(&mut self, state: ClusterStateRef, set: KeySet, learner: Member) {
         let Some(configuration) = state.ledger.configuration(set) else { return };
-        let new = CopyProgress::new(state.now, configuration.primary.server, learner);
-        let latest = &mut self.set_mut(set).latest_copy.0;
+        let mut new = CopyProgress::new(state.now, configuration.primary.server, learner);
+        let CopyTimers { latest, interrupted } = &mut self.set_mut(set).timers;
+        new.idle_time = interrupted.remove(&new.pair()).unwrap_or(Span::ZERO);
+        let running = latest.filter(|old| old.finished.is_none() && !old.is_stalled);
+        if let Some(old) = running.filter(|old| old.pair() != new.pair()) {
+            interrupted.insert(old.pair(), old.idle_time);
+        }
         *latest = Some(match *latest {
             Some(old) if old.finished.is_some() && old.learner == learner => {
                 CopyProgress { relapses: (old.relapses + 1).min(RELAPSES_MAX), ..new }
@@ -121,7 +131,7 @@ impl Repair {
     ) {
         self.progress_reporters.insert(learner.server);
         for &(set, bytes) in received.iter().filter(|(_, bytes)| *bytes > 0) {
-            let latest = self.sets.get_mut(usize::from(set.0)).map(|it| &mut it.latest_copy.0);
+            let latest = self.sets.get_mut(usize::from(set.0)).map(|it| &mut it.timers.latest);
             let Some(copy) = latest.and_then(Option::as_mut).filter(|it| it.learner == learner)
             else {
                 continue;
@@ -148,7 +158,7 @@ impl Repair {
     ) {
         let ClusterStateRef { now, options, ledger, .. } = state;
         let repair = &mut self.sets[usize::from(set.0)];
-        let Some(copy) = &mut repair.latest_copy.0 else { return };
+        let Some(copy) = &mut repair.timers.latest else { return };
         let learner = copy.learner;
         let elapsed = now.since(std::mem::replace(&mut copy.last_check, now));
         if ledger.is_member(set, learner) {
@@ -163,12 +173,12 @@ impl Repair {
                 }
             }
             if now.since(*copy.finished.get_or_insert(now)) >= options.stall_timeout() {
-                repair.latest_copy.0 = None;
+                repair.timers = CopyTimers::default();
             }
             return;
         }
         if repair.epoch.copy.is_none_or(|command| command.subject != learner) {
-            repair.latest_copy.0.take_if(|_| !ledger.target(set).contains(&learner.server));
+            repair.timers.latest.take_if(|_| !ledger.target(set).contains(&learner.server));
             return;
         }
         if !state.is_available(learner) || !state.is_serving(set) {
@@ -234,7 +244,7 @@ impl Repair {
                 if copy.finished.is_some() { copy.is_stalled } else { copy.pair() == pair };
             copy.learner == learner && applies
         };
-        Some((pair, self.set(set).latest_copy.0.filter(is_current)))
+        Some((pair, self.set(set).timers.latest.filter(is_current)))
     }
 
     /// Whether the copy of `set` to `learner` has missed its deadline. A copy that has not started

@@ -13,7 +13,7 @@ use tandem_protocol::view::Resignation;
 
 use super::abandoned::CancellationTimer;
 use super::former_members::FormerMembers;
-use super::progress::LatestCopy;
+use super::progress::CopyTimers;
 use super::rejoin::RemovalsDuringCopy;
 use crate::retry::{RepeatedQuery, ResendThrottle, RetriedCommand};
 
@@ -35,7 +35,7 @@ pub(super) struct KeySetRepairState {
     pub(super) recovered_logs: BTreeMap<ServerId, (Epoch, Op)>,
     pub(super) former_members: FormerMembers,
     pub(super) removals: RemovalsDuringCopy,
-    pub(super) latest_copy: LatestCopy,
+    pub(super) timers: CopyTimers,
 }
 
 impl KeySetRepairState {

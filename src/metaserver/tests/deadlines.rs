@@ -229,6 +229,24 @@ fn restarts_of_the_learner_do_not_reset_the_deadline() {
 }
 
 #[test]
+fn copies_to_another_learner_do_not_reset_the_deadline() {
+    let options = MetaOptions { durable: true, ..settings(3, 1, 3) };
+    let mut cluster = MetaHarness::initialized(options);
+    cut(&mut cluster, 1, 3);
+    cluster.fake(2).stalled_learners.insert(ServerId(3));
+    for _ in 0..2 {
+        cluster.run(cluster.settings.stall_timeout().scaled(2, 5));
+        cluster.fake(1).misses.insert(ServerId(2));
+        complain(&mut cluster, &[(1, 2)]);
+        cluster.fake(1).misses.remove(&ServerId(2));
+        cluster.until("server 2 has rejoined", |it| holders(it, 0) == [1, 2]);
+    }
+    assert_eq!(obstacles(&cluster), []);
+    cluster.run(cluster.settings.stall_timeout().scaled(2, 5));
+    assert_eq!(cluster.configuration(0).primary.server, ServerId(2), "the second choice");
+}
+
+#[test]
 fn a_server_that_keeps_losing_its_replica_is_replaced() {
     let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
     cluster.fake(1).misses.insert(ServerId(2));
