@@ -99,8 +99,8 @@ impl World {
     pub(super) fn end_lasting_faults(&mut self) {
         let Some(fault_state) = &mut self.fault_state else { return };
         for fault in std::mem::take(&mut fault_state.lasting) {
-            if let LastingFault::HungDisk(server) = fault {
-                self.release_hung_disk(server);
+            if let LastingFault::HungDisk(server) | LastingFault::StallingDisk(server) = fault {
+                self.release_disk(server);
             }
         }
     }
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Delivers the withheld completions in their order, behind those that were not withheld.
-    fn release_hung_disk(&mut self, server: ServerId) {
+    fn release_disk(&mut self, server: ServerId) {
         let completions = self.events.iter().filter(
             |(_, event)| matches!(event, Event::Completed { server: at, .. } if *at == server),
         );
