@@ -125,8 +125,9 @@ impl World {
 
     /// Sends the report that precedes `message`, if that is a registration.
     pub(crate) fn report_process(&mut self, link: LinkId, process: Process, message: &ToMeta) {
-        let (ToMeta::Register(registration) | ToMeta::RegisterWithSets { registration, .. }) =
-            message
+        let (ToMeta::Register(registration)
+        | ToMeta::RegisterWithSets { registration, .. }
+        | ToMeta::RegisterAfterLoss { registration, .. }) = message
         else {
             return;
         };

@@ -26,6 +26,7 @@ impl RandomDriver<'_> {
         if !self.features.has(Feature::Collections) || self.world.violation.is_some() {
             return;
         }
+        self.await_workloads();
         let is_idle = |it: &World| (!it.is_sidecar_idle()).then(|| "a poll never ends".to_owned());
         self.wait(DRAIN_MAX, is_idle);
         let (producer, key_sets) =
@@ -50,6 +51,18 @@ impl RandomDriver<'_> {
         {
             violation.invariant = NAME;
         }
+    }
+
+    /// A pop that a client still retries could take the element that is meant to wake another.
+    fn await_workloads(&mut self) {
+        let clients = self.clients.clone();
+        self.wait(DRAIN_MAX, |world| {
+            let busy = clients.iter().find(|id| {
+                let client = &world.clients[id].running;
+                client.in_flight.keys().any(|it| !client.abandoned.contains(it))
+            });
+            busy.map(|id| format!("an operation of {id:?} never ends"))
+        });
     }
 
     fn push_or_pop(&mut self, client: ClientId, key: &Key, operation: ListOperation) {
