@@ -335,8 +335,13 @@ impl World {
         }
     }
 
+    /// An administrator first stops the process, which may not have learned its incarnation yet.
     fn fence(&mut self, member: Member) {
-        if self.truth.is_alive(member) {
+        let row = self.meta.disk.server(member.server).filter(|row| row.entry.member() == member);
+        let is_issued = row
+            .zip(self.running(member.server))
+            .is_some_and(|(row, running)| row.process == running.number.0);
+        if is_issued || self.truth.is_alive(member) {
             self.kill(Node::Server(member.server));
         }
         self.ask_metaserver(ClusterRequest::FenceAlive { member });

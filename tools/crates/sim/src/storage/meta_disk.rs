@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::majority::VotersVersion;
-use tandem_protocol::records::{ClusterRow, MetaRecord, Recovery, RowKey, SetRow};
+use tandem_protocol::records::{ClusterRow, MetaRecord, Recovery, RowKey, ServerRow, SetRow};
 use tandem_protocol::types::{
     ClusterId, DiskGeneration, Epoch, KeySet, ServerId, StateDirectoryId,
 };
@@ -85,6 +85,14 @@ impl MetaDisk {
             MetaRecord::Set(row) => Some(row),
             _ => None,
         })
+    }
+
+    #[must_use]
+    pub fn server(&self, server: ServerId) -> Option<&ServerRow> {
+        match self.rows.get(&RowKey::Server(server)) {
+            Some(MetaRecord::Server(row)) => Some(row),
+            _ => None,
+        }
     }
 
     pub fn recoveries(&self) -> impl Iterator<Item = &Recovery> + '_ {
