@@ -94,17 +94,13 @@ impl ClusterStateRef<'_> {
         self.detector.downtime(self.now, self.ledger, server)
     }
 
-    /// How long `server` has been shutting down, if that exceeds the stall timeout (rule 80).
-    pub(crate) fn overdue_stop(&self, server: ServerId) -> Option<Span> {
-        self.ledger.live_member(server)?;
-        let elapsed = self.now.since(self.detector.leaving_since(server)?);
-        (elapsed >= self.options.stall_timeout()).then_some(elapsed)
-    }
-
-    /// How long placement has waited for `server`. One that keeps shutting down takes no replicas,
-    /// just like one that is down.
-    pub(crate) fn unavailable_for(&self, server: ServerId) -> Span {
-        self.downtime(server).max(self.overdue_stop(server).unwrap_or(Span::ZERO))
+    /// Whether `set` has waited long enough for a replica on `server`, which is still shutting down
+    /// (rule 80). Its remaining replicas are left alone, because their copies may be advancing.
+    pub(crate) fn is_stop_overdue(&self, set: KeySet, server: ServerId) -> bool {
+        let timeout = self.options.replace_after.max(self.options.stall_timeout());
+        let since = self.detector.leaving_since(server);
+        since.is_some_and(|at| self.now.since(at) >= timeout)
+            && self.ledger.live_member(server).is_some_and(|it| !self.ledger.is_member(set, it))
     }
 
     /// Whether most servers were suspected at about the same time, which suggests that the

@@ -83,11 +83,13 @@ impl StatusReporter<'_> {
         let state = self.state;
         let replicas =
             usize::from(state.ledger.cluster().replicas).min(state.registry.listed().len());
-        let is_running = |id| state.available(id).is_some() || state.overdue_stop(id).is_some();
-        let is_drained = |&id: &ServerId| is_running(id) && self.placement.is_vacating(state, id);
+        let is_unwanted = |&id: &ServerId| {
+            (state.available(id).is_some() && self.placement.is_vacating(state, id))
+                || state.is_stop_overdue(row.set, id)
+        };
         // Placement does not look for receivers during the grace period.
         !state.in_grace_period()
-            && (row.target.len() < replicas || row.target.iter().any(is_drained))
+            && (row.target.len() < replicas || row.target.iter().any(is_unwanted))
     }
 
     fn stalled_handover(&self, set: KeySet, from: ServerId) -> Option<Obstacle> {

@@ -164,9 +164,9 @@ impl StatusReporter<'_> {
             ShortageAction::Copied
         } else if !state.in_grace_period() && !self.has_receivers(row) {
             ShortageAction::NoRoom
-        } else if !self.placement.is_vacating(state, server) {
-            let waited = state.unavailable_for(server);
-            let within = Span(state.options.replace_after.0.saturating_sub(waited.0));
+        } else if !self.placement.vacates(state, row.set, server) {
+            let within =
+                Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
             ShortageAction::Replaced { within }
         } else if state.in_grace_period() {
             // Placement has not looked for other servers yet.

@@ -188,10 +188,15 @@ impl Placement {
 
     /// Whether the replicas of `server` should be reassigned to other servers.
     pub(crate) fn is_vacating(&self, state: ClusterStateRef, server: ServerId) -> bool {
-        let downtime = state.unavailable_for(server);
+        let downtime = state.downtime(server);
         downtime >= state.options.replace_after
             || (state.detector.is_abandoned(server) && downtime > Span::ZERO)
             || !self.is_active(state, server)
+    }
+
+    /// Whether the place of `server` in the target of `set` should go to another server.
+    pub(crate) fn vacates(&self, state: ClusterStateRef, set: KeySet, server: ServerId) -> bool {
+        self.is_vacating(state, server) || state.is_stop_overdue(set, server)
     }
 
     /// A server outside the target that can hold `set` while all of its members shut down.

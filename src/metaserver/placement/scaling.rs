@@ -127,8 +127,8 @@ impl Placement {
     /// Whether a key set that could be copied still has a vacating or blocked server in its target.
     fn has_unassigned_replicas(&self, pass: &PlacementPass) -> bool {
         let state = pass.state();
-        let is_vacating = |&id: &ServerId| self.is_vacating(state, id);
         pass.rows().any(|row| {
+            let is_vacating = |&id: &ServerId| self.vacates(state, row.set, id);
             (row.target.iter().any(is_vacating) && state.has_member_up(row))
                 || self.blocked_receiver(pass, row.set).is_some()
         })

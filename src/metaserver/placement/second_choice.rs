@@ -77,9 +77,10 @@ impl Placement {
     /// Cancels the moves whose receiver is full, stays down or makes no progress.
     fn cancel_stuck_moves(&self, pass: &mut PlacementPass) {
         let state = pass.state();
-        let is_stuck = |server: ServerId| {
+        let is_stuck = |set, server: ServerId| {
             self.usage.level(server) >= SpaceLevel::Hard
-                || state.unavailable_for(server) >= state.options.replace_after
+                || state.downtime(server) >= state.options.replace_after
+                || state.is_stop_overdue(set, server)
         };
         let cancellation = |row: &SetRow| {
             let configuration = row.configuration.as_ref()?;
@@ -89,7 +90,8 @@ impl Placement {
                     && state.is_available(it)
             })?;
             let is_member = |server| configuration.members().any(|it| it.server == server);
-            let stuck = row.target.iter().copied().find(|&it| !is_member(it) && is_stuck(it));
+            let stuck =
+                row.target.iter().copied().find(|&it| !is_member(it) && is_stuck(row.set, it));
             let receiver = stuck.or_else(|| Some(self.blocked_receiver(pass, row.set)?.server))?;
             Some((row.set, receiver, source.server))
         };

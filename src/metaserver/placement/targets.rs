@@ -116,22 +116,26 @@ impl Placement {
     pub(super) fn reassign_replicas(&mut self, pass: &mut PlacementPass) {
         let state = pass.state();
         // After a rebuild, a target can name a server that has no row in the ledger (rule 17).
-        let mut vacating: BTreeSet<_> = pass.rows().flat_map(|row| &row.target).copied().collect();
-        vacating.retain(|&id| self.is_vacating(state, id));
+        let mut servers: BTreeSet<_> = pass.rows().flat_map(|row| &row.target).copied().collect();
+        servers.retain(|&id| self.is_vacating(state, id) || state.ledger.is_leaving(id));
         if planted(Mutant::ExcludedServerKept) {
-            vacating.retain(|&id| state.ledger.server(id).is_some());
+            servers.retain(|&id| state.ledger.server(id).is_some());
         }
-        if vacating.is_empty() {
+        if servers.is_empty() {
             return;
         }
-        let affected = pass.rows().filter(|row| row.target.iter().any(|it| vacating.contains(it)));
-        let mut sets: Vec<_> =
-            affected.filter(|row| state.has_member_up(row)).map(|row| row.set).collect();
+        let affected = pass.rows().filter(|row| state.has_member_up(row)).filter_map(|row| {
+            let is_vacating =
+                |id: &ServerId| servers.contains(id) && self.vacates(state, row.set, *id);
+            let vacating: BTreeSet<_> = row.target.iter().copied().filter(is_vacating).collect();
+            (!vacating.is_empty()).then_some((row.set, vacating))
+        });
+        let mut sets: Vec<_> = affected.collect();
         let mut shares = if sets.is_empty() { return } else { self.shares(state) };
         // Largest first, so that small key sets do not use up the only space for a large one.
-        sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
+        sets.sort_by_key(|&(set, _)| Reverse(shares.footprints().of(set)));
         let mut reassigned: BTreeMap<ServerId, u16> = BTreeMap::new();
-        for set in sets {
+        for (set, vacating) in sets {
             let before = pass.cx.ledger.target(set).to_vec();
             let replaced = self.reassign_in(&mut pass.cx, set, &vacating, &mut shares);
             let successors = pass.cx.ledger.target(set).iter().filter(|it| !before.contains(it));

@@ -351,6 +351,18 @@ fn a_server_that_keeps_shutting_down_is_replaced() {
 }
 
 #[test]
+fn a_slow_copy_from_a_server_that_is_shutting_down_continues() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
+    cluster.fake(1).stalled_learners.insert(ServerId(2));
+    cluster.send(1, ToMeta::Leaving);
+    learn(&mut cluster, 30, 1_000);
+    assert!(!cluster.notes.iter().any(|it| matches!(it, MetaEvent::Replaced { .. })));
+    assert_eq!(obstacles(&cluster), []);
+    cluster.fake(1).stalled_learners.clear();
+    cluster.until("the first receiver has the replica", |it| holders(it, 0) == [2]);
+}
+
+#[test]
 fn a_server_that_keeps_shutting_down_without_a_replacement_is_an_obstacle() {
     let mut cluster = with_endless_stop(2);
     assert_eq!(obstacles(&cluster), [Obstacle::NoReceiver]);
