@@ -199,18 +199,21 @@ impl Placement {
         self.is_vacating(state, server) || state.is_stop_overdue(set, server)
     }
 
-    /// A server outside the target that can hold `set` while all of its members shut down.
+    /// A server outside the target that can hold `set` while all of its members shut down. The
+    /// `current` one is preferred.
     pub(crate) fn substitute(
         &self,
         state: ClusterStateRef,
         set: KeySet,
         configuration: &Configuration,
+        current: Option<ServerId>,
     ) -> Option<Member> {
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
         self.receivers(state).filter(is_new).min_by_key(|it| {
             let is_too_large = self.usage.would_reach(state, set, it.server, SpaceLevel::High);
             let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
-            (is_too_large, has_stalled, state.ledger.replica_count(it.server), it.server)
+            let is_other = Some(it.server) != current;
+            (is_too_large, has_stalled, is_other, state.ledger.replica_count(it.server), it.server)
         })
     }
 

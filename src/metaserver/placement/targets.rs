@@ -137,7 +137,8 @@ impl Placement {
         let mut reassigned: BTreeMap<ServerId, u16> = BTreeMap::new();
         for (set, vacating) in sets {
             let before = pass.cx.ledger.target(set).to_vec();
-            let replaced = self.reassign_in(&mut pass.cx, set, &vacating, &mut shares);
+            let substitute = pass.repair.running_substitute(pass.state(), set);
+            let replaced = self.reassign_in(&mut pass.cx, set, &vacating, substitute, &mut shares);
             let successors = pass.cx.ledger.target(set).iter().filter(|it| !before.contains(it));
             for (&server, &successor) in replaced.iter().zip(successors) {
                 self.on_replaced(pass.state(), set, server, successor);
@@ -155,13 +156,14 @@ impl Placement {
         }
     }
 
-    /// Replaces the `vacating` servers in the target of `set`. Returns the servers that were
-    /// replaced.
+    /// Replaces the `vacating` servers in the target of `set`, preferably by members or by the
+    /// running `substitute`. Returns the servers that were replaced.
     fn reassign_in(
         &self,
         cx: &mut MetaContext,
         set: KeySet,
         vacating: &BTreeSet<ServerId>,
+        substitute: Option<ServerId>,
         shares: &mut ServerAllocations,
     ) -> Vec<ServerId> {
         let Some(row) = cx.ledger.set(set) else { return Vec::new() };
@@ -184,7 +186,9 @@ impl Placement {
             let is_new = |it: &ServerAllocation| !target.contains(&it.server);
             let is_apart =
                 |it: &ServerAllocation| is_new(it) && !self.zones.conflicts(it.server, &others);
-            let is_member = |it: &ServerAllocation| members.contains(&it.server);
+            let is_member = |it: &ServerAllocation| {
+                members.contains(&it.server) || Some(it.server) == substitute
+            };
             let to = shares
                 .receiver(set, SpaceLevel::High, is_apart, is_member)
                 .or_else(|| shares.receiver(set, SpaceLevel::High, is_new, is_member))

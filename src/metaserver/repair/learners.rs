@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::ReplicaActivity;
-use tandem_protocol::types::{KeySet, Member, RecoveryId};
+use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
 
 use super::batch::{BatchHeader, MessageBatch};
 use super::links::ServerPair;
@@ -142,8 +142,22 @@ impl Repair {
             // If all members are shutting down, another server has to hold the key set meanwhile.
             let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
                 && !configuration.members().any(|it| state.is_available(it));
-            needs_substitute.then(|| placement.substitute(state, set, configuration)).flatten()
+            let current = self.running_substitute(state, set);
+            needs_substitute.then(|| placement.substitute(state, set, configuration, current))?
         })
+    }
+
+    /// The server to which a stopping primary is copying `set`, unless that copy has stalled.
+    /// Another choice would discard its progress.
+    pub(crate) fn running_substitute(
+        &self,
+        state: ClusterStateRef,
+        set: KeySet,
+    ) -> Option<ServerId> {
+        let primary = state.ledger.configuration(set)?.primary.server;
+        let learner = self.epoch(set).copy?.subject;
+        (state.ledger.is_leaving(primary) && !self.is_stalled(state, set, learner))
+            .then_some(learner.server)
     }
 
     /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only

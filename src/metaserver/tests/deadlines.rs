@@ -363,6 +363,27 @@ fn a_slow_copy_from_a_server_that_is_shutting_down_continues() {
 }
 
 #[test]
+fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() {
+    for (replicas, substitute) in [(1, 3), (2, 4)] {
+        let mut cluster = MetaHarness::initialized(settings(substitute, 1, replicas));
+        let (idle, substitute) = (substitute - 1, ServerId(substitute));
+        (2..=idle).for_each(|server| cluster.kill(server));
+        cluster.fake(1).stalled_learners.insert(substitute);
+        cluster.send(1, ToMeta::Leaving);
+        cluster.run(SECOND);
+        // It is now the first choice, both as a substitute and to replace a dead secondary.
+        cluster.start(ServerId(idle));
+        for _ in 0..15 {
+            cluster.send(substitute.0, ToMeta::CopyProgress(vec![(SET, 1_000)]));
+            cluster.run(SECOND);
+        }
+        assert_eq!(holders(&mut cluster, 0), [1], "{replicas} replicas");
+        cluster.fake(1).stalled_learners.clear();
+        cluster.until("the copy has finished", |it| holders(it, 0).contains(&substitute.0));
+    }
+}
+
+#[test]
 fn a_server_that_keeps_shutting_down_without_a_replacement_is_an_obstacle() {
     let mut cluster = with_endless_stop(2);
     assert_eq!(obstacles(&cluster), [Obstacle::NoReceiver]);
