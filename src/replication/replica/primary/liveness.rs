@@ -97,8 +97,8 @@ impl FailureDetectionTimers {
                 }
             }
         }
-        if ctx.level >= Some(SpaceLevel::Hard) {
-            // The time in which this server is full does not count as a stall.
+        if ctx.level >= Some(SpaceLevel::Hard) && !self.is_lookup_hung(ctx) {
+            // A full disk explains why writes wait, but not why reads do.
             local_log.on_progress(ctx.now);
         }
         if self.check_disk(state, ctx, followers, local_log) && ctx.meta.is_up() {
@@ -124,6 +124,11 @@ impl FailureDetectionTimers {
         pause >= timeout && ctx.meta.silence(ctx.now) >= timeout
     }
 
+    fn is_lookup_hung(&self, ctx: &ReplicaContext<'_>) -> bool {
+        self.oldest_lookup.is_some_and(|(_, at)| ctx.now.since(at) >= ctx.long_stall_timeout())
+            && !planted(Mutant::HungLookupIgnored)
+    }
+
     /// Whether the primary's own disk hangs, while a secondary can take over.
     fn check_disk(
         &mut self,
@@ -136,9 +141,7 @@ impl FailureDetectionTimers {
         let is_writing = local_log.is_writing(log);
         let silence = local_log.silence(ctx.now);
         // A key set may get no write that would reveal the stall, as below `min_write_copies`.
-        let is_lookup_hung = self.oldest_lookup.is_some_and(|(_, at)| ctx.now.since(at) >= long)
-            && !planted(Mutant::HungLookupIgnored);
-        let is_hung = silence >= long && (is_writing || is_lookup_hung);
+        let is_hung = silence >= long && (is_writing || self.is_lookup_hung(ctx));
         if is_hung && !self.is_disk_hung {
             ctx.note(WorkerEvent::DiskHung { set: state.set, epoch: state.epoch() });
         }

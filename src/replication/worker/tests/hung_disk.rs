@@ -2,6 +2,8 @@
 //! otherwise (rule 16).
 //! Method: a store that completes no append or no lookup.
 
+use tandem_protocol::space::{SpaceLevel, SpaceUsage};
+
 use super::recovered::{newest, recovered_replica, register, restart};
 use super::*;
 
@@ -38,6 +40,19 @@ fn a_hung_lookup_causes_a_failover_without_a_write() {
         pass_with_secondary(&mut harness, 9_000);
         assert!(!harness.has_resigned(), "a disk may take a while");
         pass_with_secondary(&mut harness, 2_000);
+        assert_eq!(harness.has_resigned(), hangs);
+    }
+}
+
+#[test]
+fn a_full_disk_does_not_excuse_a_hung_lookup() {
+    for hangs in [false, true] {
+        let mut harness = open_primary(ServerLimits::default());
+        let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
+        harness.input(WorkerInput::Space { space });
+        harness.never_reads = hangs;
+        harness.request(Command::Get { key: Bytes::from_static(b"k") });
+        pass_with_secondary(&mut harness, 21_000);
         assert_eq!(harness.has_resigned(), hangs);
     }
 }
