@@ -72,6 +72,14 @@ impl ServerDisk {
         }
     }
 
+    /// Whether the disk has lost synced effects of `incarnation`.
+    pub(crate) fn has_lost_writes_of(&self, incarnation: Incarnation) -> bool {
+        self.write_loss.is_some_and(|loss| match loss {
+            WriteLoss::Unreported => true,
+            WriteLoss::Before(first) => incarnation < first,
+        })
+    }
+
     /// Loses all effects after the state `prefix`. The incarnation and the generation are in other
     /// files, so only the server's own report reveals the loss.
     pub fn cut_back_to(&mut self, prefix: ServerDisk) {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, Member, ServerId};
+use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 
 use self::probe::{Access, AvailabilityProbe};
 use super::driver::RandomDriver;
@@ -62,7 +62,7 @@ impl RandomDriver<'_> {
         self.impose_lasting_faults(&mut Rng::new(seed ^ u64::from_be_bytes(*b"for good")));
         let deadline = self.world.now() + BOUND;
         let configurations = self.world.truth.configurations.iter();
-        let holders = configurations.map(|(&set, it)| (set, self.world.members_with_data(set, it)));
+        let holders = configurations.map(|(&set, it)| (set, holders(&self.world, set, it)));
         let holders = holders.collect();
         let configurations = self.world.truth.configurations.iter();
         let members = configurations.map(|(&set, it)| (set, it.members().collect())).collect();
@@ -114,6 +114,18 @@ impl RandomDriver<'_> {
                 if configurations[&set].members().any(|member| member.server == learner))
         });
     }
+}
+
+/// The members that an incremental resync can restore. A disk that has lost writes may be older
+/// than the primary's change log, and then needs a full copy (rule 5).
+fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<ServerId> {
+    let has_lost_writes = |member: Member| {
+        let disk = world.servers.get(&member.server).and_then(|it| it.server_disk.as_ref());
+        disk.is_some_and(|it| it.has_lost_writes_of(member.incarnation))
+    };
+    let with_data = world.members_with_data(set, configuration);
+    let intact = configuration.members().filter(|&it| !has_lost_writes(it));
+    intact.map(|it| it.server).filter(|it| with_data.contains(it)).collect()
 }
 
 /// The repair of a disaster needs an administrator and every server.
