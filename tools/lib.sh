@@ -21,6 +21,15 @@ need() {
 # need_compilers: fails without Rust, or without the C compiler that the cryptography library needs.
 need_compilers() { need cargo "$rustup and $compiler" && need cc "$rustup and $compiler"; }
 
+# need_node: fails without Node.js 26 or later, or without npm.
+need_node() {
+    local remedy="install Node.js 26 from https://nodejs.org, or run .ci/install interop"
+    need node "$remedy" && need npm "$remedy" || return
+    [ "$(node --print 'parseInt(process.versions.node)')" -ge 26 ] && return
+    echo "$0 cannot use Node.js $(node --version): $remedy" >&2
+    return 1
+}
+
 # skip REASON: exits with 3, because third-party software is unavailable. .ci/run reports the reason.
 skip() {
     echo "skipped: $1" >&2

@@ -27,7 +27,7 @@ jobs:
         job: [lints, tests, simulator, faults, interop]
     # The tests create namespaces, and .ci/install needs root and Debian's packages.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4
@@ -38,7 +38,10 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
           apt-get update
-          apt-get install -y --no-install-recommends iproute2 npm procps python3-venv
+          apt-get install -y --no-install-recommends iproute2 procps python3-venv
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

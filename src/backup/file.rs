@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tandem_os::scheduler::yield_cpu;
+use tandem_protocol::encoding::describe;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -131,7 +132,7 @@ impl BackupFileWriter {
     }
 
     pub fn write(&mut self, block: &impl Serialize) -> io::Result<()> {
-        let mut payload = postcard::to_stdvec(block).map_err(io::Error::other)?;
+        let mut payload = postcard::to_vec(block).map_err(io::Error::other)?;
         if self.format == FORMAT_COMPRESSED {
             payload = compression::compress(payload)?;
         }
@@ -297,8 +298,9 @@ impl BackupFileReader {
         }
         self.blocks += 1;
         yield_cpu();
-        let block = postcard::from_bytes(&payload)
-            .map_err(|error| self.is_damaged(&format!("cannot be decoded: {error}")))?;
+        let block = postcard::from_bytes(&payload).map_err(|error| {
+            self.is_damaged(&format!("cannot be decoded: {}", describe(&error)))
+        })?;
         yield_cpu();
         Ok((block, 12 + u64::from(length)))
     }

@@ -62,14 +62,12 @@ fn version() -> &'static str {
 }
 
 /// Like [`run`], but `--version` prints `version`.
-#[must_use]
 pub fn run_with_version(version: &'static str) -> ExitCode {
     VERSION.get_or_init(|| version);
     run()
 }
 
 /// Runs the `tandem` binary with the arguments of this process.
-#[must_use]
 pub fn run() -> ExitCode {
     if env::args_os().skip(1).eq([EXECUTOR_ARGUMENT]) {
         return script_executor::run();

@@ -190,7 +190,7 @@ impl EncodedReply {
 
 /// Encodes into a buffer without spare capacity, because pages stay in memory.
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let size = postcard::serialized_size(value);
     let mut buffer = vec![0; size.expect("counting bytes cannot fail")];
     postcard::to_slice(value, &mut buffer).expect("the buffer has the counted size");
     buffer.into()

@@ -30,7 +30,7 @@ pub fn is_damaged(path: &Path) -> bool {
 /// # Errors
 /// An I/O error other than a full disk, on which the original continues without its copy.
 pub fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let mut bytes = postcard::to_stdvec(value).map_err(io::Error::other)?;
+    let mut bytes = postcard::to_vec(value).map_err(io::Error::other)?;
     bytes.extend(xxh3_64(&bytes).to_le_bytes());
     let overwrite = || {
         let is_new = !path.exists();

@@ -1,6 +1,7 @@
 //! The encoding of the metaserver's rows, and the `MetaStore` interface that the journal and etcd
 //! implement.
 
+use tandem_protocol::encoding::{describe, encode_after};
 use tandem_protocol::records::MetaRecord;
 
 use crate::journal::MetaStoreError;
@@ -89,8 +90,7 @@ pub fn row(record: &MetaRecord) -> (u8, u64) {
 /// Encodes a record as a row value.
 #[must_use]
 pub fn encode(record: &MetaRecord) -> Vec<u8> {
-    let encoded = postcard::to_extend(record, vec![FORMAT]);
-    encoded.expect("encoding a record into memory cannot fail")
+    encode_after(vec![FORMAT], record)
 }
 
 /// Decodes the row with this key and value.
@@ -111,7 +111,10 @@ pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowDecodeError
         Ok((record, [])) if row(&record) == key => Ok(record),
         Ok((_, [])) => Err(corrupt("contains the record of a different row")),
         Ok((_, _)) => Err(RowDecodeError::Unknown(row_is("has trailing bytes"))),
-        Err(error) => Err(RowDecodeError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
+        Err(error) => Err(RowDecodeError::Unknown(row_is(&format!(
+            "cannot be decoded: {}",
+            describe(&error)
+        )))),
     }
 }
 

@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
+use tandem_protocol::encoding::{DecodingError, describe};
 use tandem_protocol::majority::{VoterDisk, VoterDiskId};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::voter_encoding::{self, VoterDecodeError, later_state_in_mirror};
@@ -163,9 +164,9 @@ impl SnapshotRows {
         encoded: &[u8],
         path: &Path,
     ) -> Result<(SnapshotRows, Vec<MetaRecord>), MetaStoreError> {
-        let unknown = |error: postcard::Error| MetaStoreError::Unknown {
+        let unknown = |error: DecodingError| MetaStoreError::Unknown {
             path: path.to_owned(),
-            detail: error.to_string(),
+            detail: describe(&error).to_owned(),
         };
         let (mut rows, rest): (BTreeMap<_, Vec<u8>>, _) =
             postcard::take_from_bytes(encoded).map_err(unknown)?;
@@ -191,8 +192,8 @@ impl SnapshotRows {
         let (optional, required): (BTreeMap<_, _>, BTreeMap<_, _>) =
             self.0.iter().partition(|(key, _)| is_optional(key.0));
         let encoded = match optional.is_empty() {
-            true => postcard::to_stdvec(&required),
-            false => postcard::to_stdvec(&(required, optional)),
+            true => postcard::to_vec(&required),
+            false => postcard::to_vec(&(required, optional)),
         };
         encoded.expect("encoding into memory cannot fail").into()
     }

@@ -27,8 +27,8 @@ impl TokenBucket {
     /// Taking always succeeds, so a request that is larger than the burst is not starved.
     pub fn take(&self, now: Time, tokens: u64, per_second: NonZeroU64) -> Span {
         let cost = tokens.saturating_mul(1_000_000_000) / per_second;
-        let advance = |refilled_at: u64| Some(refilled_at.max(now.0).saturating_add(cost));
-        let (Ok(before) | Err(before)) = self.refilled_at.fetch_update(Relaxed, Relaxed, advance);
+        let advance = |refilled_at: u64| refilled_at.max(now.0).saturating_add(cost);
+        let before = self.refilled_at.update(Relaxed, Relaxed, advance);
         Span(before.saturating_sub(now.0))
     }
 }

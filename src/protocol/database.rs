@@ -332,7 +332,7 @@ mod tests {
         let prefix = NamespacePrefix::new(NamespaceId(*b"abcdef"), Some(KeySet(7)));
         let databases =
             [Database::ALL[3], Keyspace::Namespace(prefix).databases(Database::COUNT)[3]];
-        let encoded = postcard::to_stdvec(&databases).expect("they encode");
+        let encoded = postcard::to_vec(&databases).expect("they encode");
         assert_eq!(encoded, b"\x03\xffabcdef\x01\x07\x03");
         assert_eq!(postcard::from_bytes(&encoded), Ok(databases));
         assert!(postcard::from_bytes::<Database>(b"\xffabcdef\x01\x07\xff").is_err());

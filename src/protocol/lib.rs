@@ -14,6 +14,7 @@ pub use tandem_collections as collections;
 
 pub mod damage;
 pub mod database;
+pub mod encoding;
 pub mod evaluate;
 pub mod identity;
 pub mod key_counts;

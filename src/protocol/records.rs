@@ -404,8 +404,8 @@ mod tests {
         let loss_epoch = LossEpoch(300);
         for (server, stored) in [(None, ServerId(0)), (Some(ServerId(2)), ServerId(2))] {
             let reservation = LossReservation { server, loss_epoch };
-            let bytes = postcard::to_extend(&(stored, loss_epoch), Vec::new()).expect("encodes");
-            assert_eq!(postcard::to_extend(&reservation, Vec::new()).expect("encodes"), bytes);
+            let bytes = postcard::to_vec(&(stored, loss_epoch)).expect("encodes");
+            assert_eq!(postcard::to_vec(&reservation).expect("encodes"), bytes);
             assert_eq!(postcard::from_bytes(&bytes), Ok(reservation));
         }
     }

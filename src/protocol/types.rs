@@ -27,48 +27,76 @@ macro_rules! number {
 
 number!(
     /// A server of the cluster, as numbered in `cluster.toml`; 1 and up.
-    ServerId(u16), "s");
+    ServerId(u16),
+    "s"
+);
 number!(
     /// One of a server's workers: a single-threaded runtime with its own port, from 0.
-    WorkerId(u16), "w");
+    WorkerId(u16),
+    "w"
+);
 number!(
     /// Identifies one run of a server. The metaserver issues it at registration.
-    Incarnation(u64), "i");
+    Incarnation(u64),
+    "i"
+);
 number!(
     /// A shard, numbered from 0. Keys are assigned to key sets by hash.
-    KeySet(u16), "k");
+    KeySet(u16),
+    "k"
+);
 number!(
     /// Number of a configuration; fences all lower ones. 0 = no configuration yet.
-    Epoch(u64), "e");
+    Epoch(u64),
+    "e"
+);
 number!(
     /// The sequence number of a write in its key set, starting at 1.
-    Op(u64), "op");
+    Op(u64),
+    "op"
+);
 number!(
     /// Grows when a key set is reopened after losing data, and before a restore (rule 31).
-    LossEpoch(u32), "L");
+    LossEpoch(u32),
+    "L"
+);
 number!(
     /// Identifies a recovery in the metaserver's state.
-    RecoveryId(u64), "r");
+    RecoveryId(u64),
+    "r"
+);
 number!(
     /// One attempt of a primary to copy a key set to one learner; unique per primary incarnation.
-    CopyRunId(u64), "run");
+    CopyRunId(u64),
+    "run"
+);
 number!(
     /// The sequence number of a write in its client session, starting at 1.
-    RequestNumber(u64), "#");
+    RequestNumber(u64),
+    "#"
+);
 number!(
     /// A process-local connection ID, which is never reused.
-    LinkId(u64), "link");
+    LinkId(u64),
+    "link"
+);
 number!(
     /// When a value expires: milliseconds since 1970 by the clock of the primary that stored
     /// it.
-    Expiry(u64), "t");
+    Expiry(u64),
+    "t"
+);
 number!(
     /// A disk generation: a counter that a server persists and increases while it writes, so that a
     /// rollback of the disk is detected.
-    DiskGeneration(u64), "a");
+    DiskGeneration(u64),
+    "a"
+);
 number!(
     /// Version of the metaserver's view; grows with every durable change.
-    ViewVersion(u64), "v");
+    ViewVersion(u64),
+    "v"
+);
 
 impl Incarnation {
     /// The incarnation of a server that has not registered. Issued incarnations start at 1.

@@ -7,6 +7,7 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::encoding::encode_after;
 use crate::majority::VoterDisk;
 use crate::mutants::{Mutant, planted};
 
@@ -22,8 +23,7 @@ pub enum VoterDecodeError {
 
 #[must_use]
 pub fn encode(disk: &VoterDisk) -> Vec<u8> {
-    let mut content =
-        postcard::to_extend(disk, HEADER.to_vec()).expect("encoding into memory cannot fail");
+    let mut content = encode_after(HEADER.to_vec(), disk);
     content.extend(xxh3_128(&content).to_le_bytes());
     content
 }

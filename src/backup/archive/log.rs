@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tandem_protocol::encoding::describe;
 use tandem_protocol::message::SetRevision;
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
@@ -154,7 +155,7 @@ impl ArchiveLogWriter {
     }
 
     pub fn append(&mut self, record: &ArchiveRecord) -> io::Result<()> {
-        let mut payload = postcard::to_stdvec(record).map_err(io::Error::other)?;
+        let mut payload = postcard::to_vec(record).map_err(io::Error::other)?;
         // After a fault, a reader searches the raw bytes for checkpoints.
         if !matches!(record, ArchiveRecord::Complete { .. }) {
             payload = compression::compress(payload)?;
@@ -186,7 +187,8 @@ impl ArchiveLogWriter {
 }
 
 fn decode(stored: Vec<u8>) -> io::Result<ArchiveRecord> {
-    postcard::from_bytes(&compression::decompress(stored)?).map_err(io::Error::other)
+    postcard::from_bytes(&compression::decompress(stored)?)
+        .map_err(|error| io::Error::other(describe(&error)))
 }
 
 /// Why a record cannot be read.

@@ -117,7 +117,8 @@ fn view_of(
         reply = sentinel.request(&request)?;
     }
     let fields = reply.map_err(|error| io::Error::other(format!("it replied: {error}")))?;
-    let field = |name| fields.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| &pair[1]);
+    let (pairs, _) = fields.as_chunks();
+    let field = |name| pairs.iter().find(|[key, _]| key == name).map(|[_, value]| value);
     let view = || {
         Some(SentinelView {
             epoch: field("config-epoch")?.parse().ok()?,

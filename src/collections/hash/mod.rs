@@ -262,8 +262,8 @@ fn set_all(
     collection.tree(0).upsert_all(keys, |index, old| {
         let sequence = old.map_or_else(|| order.next_sequence(), |old| Ok(decode(old)?.0))?;
         let value = &pairs[index].1;
-        let stored = postcard::to_extend(&sequence, Vec::with_capacity(2 + value.len()));
-        let mut stored = stored.expect("encoding into memory cannot fail");
+        let mut stored = Vec::with_capacity(2 + value.len());
+        postcard::to_extend(&sequence, &mut stored).expect("encoding into memory cannot fail");
         stored.extend_from_slice(value);
         Ok(stored.into())
     })?;

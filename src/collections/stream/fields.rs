@@ -82,7 +82,7 @@ pub(super) fn block_of(encoded: &[u8]) -> Result<u8, Stop> {
 }
 
 fn with_string(encoded: Vec<u8>, string: &Bytes) -> Vec<u8> {
-    postcard::to_extend(string, encoded).expect("encoding into memory cannot fail")
+    postcard::serialize_with_flavor(string, encoded).expect("encoding into memory cannot fail")
 }
 
 fn take_string<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Stop> {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use tandem_protocol::damage::DamagedRanges;
+use tandem_protocol::encoding::{DecodingError, describe};
 use tandem_replication::effect::ResyncCapacity;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
@@ -250,9 +251,9 @@ pub fn encode_row(
         (recovered_replica, tombstones, &recovered_replica.expiries, &recovered_replica.history);
     // Empty parts are left out, so that older versions can read the row after a rollback.
     let encoded = match &recovered_replica.outcomes[..] {
-        outcomes if !damage.is_empty() => postcard::to_stdvec(&(row, outcomes, damage)),
-        [] => postcard::to_stdvec(&row),
-        outcomes => postcard::to_stdvec(&(row, outcomes)),
+        outcomes if !damage.is_empty() => postcard::to_vec(&(row, outcomes, damage)),
+        [] => postcard::to_vec(&row),
+        outcomes => postcard::to_vec(&(row, outcomes)),
     };
     encoded.expect("encoding a row into memory cannot fail")
 }
@@ -291,6 +292,6 @@ fn take_optional<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<Option<T>, Str
     Ok(Some(part))
 }
 
-fn undecodable(error: postcard::Error) -> String {
-    format!("cannot be decoded: {error}")
+fn undecodable(error: DecodingError) -> String {
+    format!("cannot be decoded: {}", describe(&error))
 }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use serde::{Deserialize, Serialize};
 use tandem_protocol::collections::hash::FieldTtlSummary;
 use tandem_protocol::damage::{DamagedRange, KeyRange};
+use tandem_protocol::encoding::describe;
 use tandem_protocol::message::{DedupSnapshot, RecordedOutcome};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
@@ -249,7 +250,7 @@ impl LogRecord {
         let mut records = Vec::new();
         while !batch.is_empty() {
             let (record, rest) = postcard::take_from_bytes(batch)
-                .map_err(|error| format!("cannot decode a record: {error}"))?;
+                .map_err(|error| format!("cannot decode a record: {}", describe(&error)))?;
             records.push(record);
             batch = rest;
         }

@@ -14,7 +14,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use tandem_os::persist::allocate;
 
 use crate::durable::log::is_full;
@@ -87,31 +87,31 @@ impl RewritableFile for File {
 }
 
 impl StorageBackend for PreallocatedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.0.metadata()?.len())
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(out, offset)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read_exact_at(out, offset)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         #[cfg(test)]
         super::tests::consume_space()?;
         if len > self.len()? {
             allocate(&self.0, self.len()?, len)?;
         }
-        self.0.set_len(len)
+        Ok(self.0.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data().map_err(io::Error::other)
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync_data().map_err(io::Error::other)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         #[cfg(test)]
         super::tests::consume_space()?;
-        self.0.write_all_at(data, offset)
+        Ok(self.0.write_all_at(data, offset)?)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use tandem_protocol::encoding::encode_after;
 use tandem_protocol::records::{ClusterRow, PlacedRow, Recovery, RecoveryStep, ServerRow, SetRow};
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, RecoveryId,
@@ -276,9 +277,7 @@ fn an_outdated_copy_is_not_used() {
 #[test]
 fn rows_with_a_wrong_format_or_key_are_rejected() {
     let scratch = tempdir().expect("a temporary directory");
-    let encoded = |format: u8, record: &MetaRecord| {
-        postcard::to_extend(record, vec![format]).expect("encodes")
-    };
+    let encoded = |format: u8, record: &MetaRecord| encode_after(vec![format], record);
     let mut long = encoded(FORMAT, &set(1, 1));
     long.push(0);
     let forgotten = encoded(FORMAT, &MetaRecord::RecoveryForgotten(RecoveryId(1)));

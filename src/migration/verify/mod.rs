@@ -169,8 +169,8 @@ impl Verifier<'_> {
                 }
                 continue;
             };
-            let mut cursor = Some(b"0".to_vec())
-                .filter(|_| self.scope.database.is_none_or(|own| own == database));
+            let mut cursor =
+                self.scope.database.is_none_or(|own| own == database).then(|| b"0".to_vec());
             while let Some(from) = cursor {
                 let client = &mut self.shards[shard];
                 client.select(&database.key_prefix(&Bytes::new()))?;

@@ -30,6 +30,7 @@ use super::{
     ReplicaShortage, SetLoss, TransactionReport,
 };
 use super::{ClusterDetails, FormatStatus, KeySetLoad, ServerDetails, SettingsStatus};
+use crate::encoding::EncodingError;
 use crate::space::{DataSize, SpaceUsage};
 use crate::status::Status;
 use crate::time::Span;
@@ -48,10 +49,10 @@ macro_rules! sections {
 
         impl Overview {
             /// Omits sections that have their default, so a new section changes no golden bytes.
-            fn encode(&self) -> postcard::Result<Vec<(u16, Bytes)>> {
+            fn encode(&self) -> Result<Vec<(u16, Bytes)>, EncodingError> {
                 let mut sections = Vec::new();
                 $(if self.$field != <$type>::default() {
-                    sections.push(($tag, postcard::to_stdvec(&self.$field)?.into()));
+                    sections.push(($tag, postcard::to_vec(&self.$field)?.into()));
                 })*
                 // An empty body never decodes, so an unknown section stays unknown for the reader.
                 for part in &self.unknown {
@@ -203,7 +204,7 @@ mod tests {
     fn read_with(extra: &[(u16, &'static [u8])]) -> Overview {
         let mut sections: Vec<_> = extra.iter().map(|&(tag, it)| (tag, Bytes::from(it))).collect();
         sections.extend(sample().encode().expect("it encodes"));
-        postcard::from_bytes(&postcard::to_stdvec(&sections).expect("it encodes")).expect("a list")
+        postcard::from_bytes(&postcard::to_vec(&sections).expect("it encodes")).expect("a list")
     }
 
     #[test]

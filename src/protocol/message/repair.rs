@@ -79,7 +79,7 @@ pub struct RowDigest {
 impl RowDigest {
     #[must_use]
     pub fn of(row: &Row) -> RowDigest {
-        let metadata = postcard::to_stdvec(&(row.revision, row.expiration, row.kind));
+        let metadata = postcard::to_vec(&(row.revision, row.expiration, row.kind));
         let seed = xxh3_64(&metadata.expect("encoding into memory cannot fail"));
         RowDigest { key: Self::hash_key(&row.key), content: xxh3_64_with_seed(&row.value, seed) }
     }

@@ -160,8 +160,8 @@ fn validate_value(value: &Value, limits: SizeLimits) -> Result<(), Refusal> {
 /// A transaction becomes one log entry, so its encoded size counts against the limit of one value.
 fn validate_transaction(updates: &[KeyUpdate], limits: SizeLimits) -> Result<(), Refusal> {
     let bytes_max = limits.value_bytes_max;
-    let size = postcard::serialize_with_flavor(updates, postcard::ser_flavors::Size::default());
-    if !size.is_ok_and(|size: usize| size <= bytes_max as usize) {
+    let size = postcard::serialized_size(updates);
+    if !size.is_ok_and(|size| size <= bytes_max as usize) {
         return Err(Refusal::TransactionTooLarge { bytes_max });
     }
     let distinct: BTreeSet<&Key> = updates.iter().map(|it| &it.key).collect();

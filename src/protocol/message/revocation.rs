@@ -159,6 +159,6 @@ mod tests {
             let id = format!("{number:064}").parse().expect("an ID");
             list.revoke(id, RevokedCertificate { holder, expires: Some(i64::MAX) });
         }
-        assert!(postcard::to_stdvec(&list).expect("encoded").len() < 128 << 10);
+        assert!(postcard::to_vec(&list).expect("encoded").len() < 128 << 10);
     }
 }

@@ -73,7 +73,7 @@ impl ClusterSettings {
     /// A hash that is the same in all versions of Tandem.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
-        xxh3_64(&postcard::to_stdvec(self).expect("settings always encode, into memory"))
+        xxh3_64(&postcard::to_vec(self).expect("settings always encode, into memory"))
     }
 
     /// Sorts each client's prefixes and drops duplicates, so that equal rules compare equal.
@@ -150,7 +150,7 @@ impl VersionedSettings {
         if !self.settings.caches.is_empty() && self.format < FormatVersion::V3 {
             return Err(SettingsError::CachesNeedFormat3);
         }
-        if !postcard::to_stdvec(self).is_ok_and(|it| it.len() <= BYTES_MAX) {
+        if !postcard::to_vec(self).is_ok_and(|it| it.len() <= BYTES_MAX) {
             return Err(SettingsError::TooLarge);
         }
         Ok(())

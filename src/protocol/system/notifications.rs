@@ -125,7 +125,7 @@ impl MessageAssembler {
 /// The row that explains a change of `key`.
 #[must_use]
 pub fn key_events_row(key: &[u8], events: &[KeyEvent]) -> RowChange {
-    let value = postcard::to_stdvec(events).expect("encoding into memory cannot fail");
+    let value = postcard::to_vec(events).expect("encoding into memory cannot fail");
     RowChange::put(NotificationKind::KeyEvents.row_key(key), value.into())
 }
 

@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ResidentRow, is_system};
 use crate::collections::{CollectionId, PageNumber, Subtree};
+use crate::encoding::encode_after;
 use crate::row::RowChange;
 use crate::types::Key;
 
@@ -27,8 +28,7 @@ pub struct GarbagePages {
 impl PageKey {
     #[must_use]
     pub fn encode(self) -> Key {
-        let key = postcard::to_extend(&self, PAGE_PREFIX.to_vec());
-        key.expect("encoding into memory cannot fail").into()
+        encode_after(PAGE_PREFIX.to_vec(), &self).into()
     }
 
     /// Returns `None` if `key` is not the key of a page.

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{GarbagePages, PageKey, is_system};
+use crate::encoding::encode_after;
 use crate::message::{LeaseKind, LeaseState, SetRevision, TransactionId, TransactionNonce};
 use crate::row::{Expiration, FormatVersion, RowChange, ValueKind};
 use crate::types::{Expiry, Key, KeySet, Revision, Value};
@@ -101,8 +102,7 @@ pub struct LeaseRecord {
 impl ResidentKey {
     #[must_use]
     pub fn encode(self) -> Key {
-        let key = postcard::to_extend(&self, RESIDENT_PREFIX.to_vec());
-        key.expect("encoding into memory cannot fail").into()
+        encode_after(RESIDENT_PREFIX.to_vec(), &self).into()
     }
 
     /// Returns `None` if `key` is not the key of a resident row.
@@ -154,16 +154,16 @@ impl ResidentRow {
     #[must_use]
     pub fn put(&self) -> RowChange {
         let value = match self {
-            ResidentRow::Format(format) => postcard::to_stdvec(format),
-            ResidentRow::AbortWatermark(revision) => postcard::to_stdvec(revision),
+            ResidentRow::Format(format) => postcard::to_vec(format),
+            ResidentRow::AbortWatermark(revision) => postcard::to_vec(revision),
             ResidentRow::Dependencies(revisions)
-            | ResidentRow::Record { intents: revisions, .. } => postcard::to_stdvec(revisions),
+            | ResidentRow::Record { intents: revisions, .. } => postcard::to_vec(revisions),
             ResidentRow::Intent(intent) | ResidentRow::IntentPart(intent, _) => {
-                postcard::to_stdvec(intent)
+                postcard::to_vec(intent)
             }
-            ResidentRow::Lease { record, .. } => postcard::to_stdvec(record),
+            ResidentRow::Lease { record, .. } => postcard::to_vec(record),
             ResidentRow::HasPages => Ok(Vec::new()),
-            ResidentRow::Garbage(garbage) => postcard::to_stdvec(&garbage.subtrees),
+            ResidentRow::Garbage(garbage) => postcard::to_vec(&garbage.subtrees),
         };
         RowChange::put(self.key().encode(), value.expect("encoding into memory cannot fail").into())
     }
@@ -213,7 +213,7 @@ impl Intent {
     /// The value of the intent's row.
     #[must_use]
     pub fn encode(&self) -> Value {
-        postcard::to_stdvec(self).expect("encoding into memory cannot fail").into()
+        postcard::to_vec(self).expect("encoding into memory cannot fail").into()
     }
 
     /// The keys that the transaction changes.

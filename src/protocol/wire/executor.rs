@@ -5,6 +5,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::encoding::encode_after;
+
 /// The argument that makes the binary run as an executor.
 pub const EXECUTOR_ARGUMENT: &str = "--script-executor";
 
@@ -25,7 +27,7 @@ pub type Started = Result<i32, String>;
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(256);
     frame.resize(LENGTH_BYTES, 0);
-    postcard::to_io(message, &mut frame).expect("encoding into memory cannot fail");
+    let mut frame = encode_after(frame, message);
     let length = u32::try_from(frame.len() - LENGTH_BYTES).expect("all messages are bounded");
     frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     frame

@@ -8,13 +8,16 @@
 //! The decoder has no state. An incomplete frame stays in the caller's buffer, so it does not
 //! matter how the network divides the bytes.
 
+use std::convert::Infallible;
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use postcard::BufferFull;
 use serde::{Deserialize, Serialize};
 
 use super::limits::{Kind, Limits};
 use super::pieces::VectoredBuffer;
+use crate::encoding::EncodingError;
 use crate::limits::LARGE_BYTES;
 
 /// Bytes of the length field.
@@ -356,7 +359,7 @@ fn append<T: Serialize>(
     buffer: &mut BytesMut,
     header: &T,
     expected: usize,
-) -> postcard::Result<()> {
+) -> Result<(), EncodingError> {
     let start = buffer.len();
     buffer.resize(start + expected, 0);
     let filler = SliceWriter { target: &mut buffer[start..], at: 0 };
@@ -413,22 +416,24 @@ struct SliceWriter<'a> {
 
 impl postcard::ser_flavors::Flavor for SliceWriter<'_> {
     type Output = usize;
+    type PushError = BufferFull;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), BufferFull> {
         let end = self.at + data.len();
         let target = self.target.get_mut(self.at..end);
-        fill(target.ok_or(postcard::Error::SerializeBufferFull)?, data);
+        fill(target.ok_or(BufferFull)?, data);
         self.at = end;
         Ok(())
     }
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), BufferFull> {
         self.try_extend(&[byte])
     }
 
-    fn finalize(self) -> postcard::Result<usize> {
+    fn finalize(self) -> Result<usize, Infallible> {
         Ok(self.at)
     }
 }
@@ -456,18 +461,20 @@ struct BytesMutWriter<'a> {
 
 impl postcard::ser_flavors::Flavor for BytesMutWriter<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         self.buffer.extend_from_slice(data);
         Ok(())
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.buffer.put_u8(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

@@ -4,10 +4,12 @@
 //! copies in a row misses its heartbeats, and is suspected of failure.
 
 use std::borrow::Cow;
+use std::convert::Infallible;
 
 use bytes::Bytes;
 use serde::Serialize;
 
+use crate::encoding::EncodingError;
 use crate::limits::LARGE_BYTES;
 use crate::types::Value;
 
@@ -31,7 +33,7 @@ impl VectoredBuffer {
         &mut self,
         message: &impl Serialize,
         value: impl Fn(&[u8]) -> Option<Value>,
-    ) -> postcard::Result<()> {
+    ) -> Result<(), EncodingError> {
         postcard::serialize_with_flavor(message, VectoredBufferWriter { pieces: self, value })
     }
 
@@ -94,8 +96,10 @@ struct VectoredBufferWriter<'a, F> {
 
 impl<F: Fn(&[u8]) -> Option<Value>> postcard::ser_flavors::Flavor for VectoredBufferWriter<'_, F> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
-    fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, data: &[u8]) -> Result<(), Infallible> {
         if data.len() > LARGE_BYTES
             && let Some(value) = (self.value)(data)
         {
@@ -106,12 +110,12 @@ impl<F: Fn(&[u8]) -> Option<Value>> postcard::ser_flavors::Flavor for VectoredBu
         Ok(())
     }
 
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.pieces.rest.push(byte);
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

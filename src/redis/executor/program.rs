@@ -44,9 +44,7 @@ pub enum ProgramCommand {
 
 impl Program {
     pub fn encode(&self) -> Bytes {
-        postcard::to_allocvec(&(self, self.databases))
-            .expect("encoding into memory cannot fail")
-            .into()
+        postcard::to_vec(&(self, self.databases)).expect("encoding into memory cannot fail").into()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Program> {

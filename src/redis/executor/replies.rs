@@ -54,7 +54,7 @@ pub fn encode(reply: &RespReply, out: &mut Vec<u8>) {
         RespReply::Pairs(all) => Token::Pairs(all.len()),
         RespReply::NestedMap(all) => Token::NestedMap(all.len()),
     };
-    postcard::to_io(&token, &mut *out).expect("encoding into memory cannot fail");
+    postcard::to_extend(&token, out).expect("encoding into memory cannot fail");
     match reply {
         RespReply::Array(all) | RespReply::Set(all) | RespReply::Push(all) => {
             all.iter().for_each(|element| encode(element, out));
@@ -141,7 +141,7 @@ mod tests {
         let nested = |depth| (0..depth).fold(RespReply::Null, |it, _| RespReply::Array(vec![it]));
         assert!(decode(&encoded(&nested(128))).is_some());
         assert!(decode(&encoded(&nested(DEPTH_MAX))).is_none());
-        let endless = postcard::to_allocvec(&Token::Map(usize::MAX)).expect("it is in memory");
+        let endless = postcard::to_vec(&Token::Map(usize::MAX)).expect("it is in memory");
         assert!(decode(&endless).is_none());
     }
 }

@@ -10,6 +10,7 @@ use tandem_client::{Action, Only, Session, Ttl, Update};
 use tandem_protocol::database::{
     Database, IMPORT_CHECKPOINT_KEY, IMPORT_JOURNAL_KEY, is_import_key,
 };
+use tandem_protocol::encoding::encode_after;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::message::{Batch, Condition, Step};
 
@@ -222,10 +223,10 @@ impl FollowCheckpoint {
 
     pub(super) fn encode(&self) -> Bytes {
         let encoded = match &self.details {
-            None => postcard::to_extend(self, vec![VERSION_1]),
-            Some(details) => postcard::to_extend(&(self, details), vec![VERSION_2]),
+            None => encode_after(vec![VERSION_1], self),
+            Some(details) => encode_after(vec![VERSION_2], &(self, details)),
         };
-        encoded.expect("a checkpoint has an encoding").into()
+        encoded.into()
     }
 
     fn decode(value: &[u8]) -> Option<FollowCheckpoint> {

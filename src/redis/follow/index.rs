@@ -13,6 +13,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tandem_protocol::encoding::encode_after;
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
 /// The index has hashes, so that its size does not depend on the lengths of the keys.
@@ -217,7 +218,7 @@ impl KeyIndex {
 }
 
 fn encode(out: Vec<u8>, key: &KeyHash, state: &TrackedState) -> Vec<u8> {
-    postcard::to_extend(&(key, state), out).expect("an entry has an encoding")
+    encode_after(out, &(key, state))
 }
 
 #[cfg(test)]

@@ -474,7 +474,7 @@ impl CheckpointWriter {
                 self.options.scope.checkpoint_key(),
                 Only::Value(self.checkpoint.encode()),
             );
-            let is_current = Some(is_current).filter(|_| !planted(Mutant::ImportUnfenced));
+            let is_current = (!planted(Mutant::ImportUnfenced)).then_some(is_current);
             let conditions = exists.chain(is_current).collect();
             match self.runner.execute_steps(&batch.commands, conditions).await {
                 Ok(None) => return Ok(None),

@@ -216,7 +216,7 @@ impl ScriptBudget {
     pub fn allows_medium_heap(&self) -> bool {
         if !self.has_medium_heap.get() {
             let add = |count| (count < MEDIUM_HEAPS_MAX).then_some(count + 1);
-            self.has_medium_heap.set(MEDIUM_HEAPS.fetch_update(Relaxed, Relaxed, add).is_ok());
+            self.has_medium_heap.set(MEDIUM_HEAPS.try_update(Relaxed, Relaxed, add).is_ok());
         }
         self.has_medium_heap.get()
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tandem_disk::features::StorageFeature;
+use tandem_protocol::encoding::describe;
 use tandem_protocol::message::ToServer;
 use tandem_protocol::settings::{CacheRules, NamespaceDirectory, SettingsCache, VersionedSettings};
 use tandem_protocol::types::{ClusterId, WorkerId};
@@ -25,6 +26,7 @@ pub fn load(context: &ServerContext, state: &StateDir) {
     });
     let stored = stored.and_then(|encoded| {
         let decoded = postcard::from_bytes::<VersionedSettings>(&encoded).inspect_err(|error| {
+            let error = describe(error);
             tracing::warn!(
                 "cannot decode the cached cluster settings: {error}; using the metaserver's \
                  settings"
@@ -39,7 +41,7 @@ pub fn load(context: &ServerContext, state: &StateDir) {
 
 /// Stores the settings durably. After a failure, the next control link causes a retry.
 pub fn store(state: &StateDir, current: &VersionedSettings) {
-    let encoded = postcard::to_stdvec(current).expect("settings always encode, into memory");
+    let encoded = postcard::to_vec(current).expect("settings always encode, into memory");
     if state.settings().is_ok_and(|it| it.as_ref() == Some(&encoded)) {
         return;
     }

@@ -37,6 +37,7 @@ use tandem_disk::rows::{
     MetaStore, RowDecodeError, decode_known, encode, is_extension, is_optional, row,
 };
 use tandem_os::clock;
+use tandem_protocol::encoding::{describe, encode_after};
 use tandem_protocol::records::MetaRecord;
 
 use api::{EtcdApi, EtcdKeyValue, TxnCompare, TxnPut, TxnResult};
@@ -327,13 +328,14 @@ fn parse_keys(
 }
 
 fn encoded(page: &RowPage) -> Vec<u8> {
-    postcard::to_extend(page, vec![FORMAT]).expect("encoding a page into memory cannot fail")
+    encode_after(vec![FORMAT], page)
 }
 
 fn page(name: &str, value: &[u8]) -> Result<RowPage, RowDecodeError> {
     match value.split_first() {
-        Some((&FORMAT, rows)) => postcard::from_bytes(rows)
-            .map_err(|error| RowDecodeError::Corrupt(format!("cannot decode {name}: {error}"))),
+        Some((&FORMAT, rows)) => postcard::from_bytes(rows).map_err(|error| {
+            RowDecodeError::Corrupt(format!("cannot decode {name}: {}", describe(&error)))
+        }),
         Some((&other, _)) => Err(RowDecodeError::UnsupportedFormat(other)),
         None => Err(RowDecodeError::Corrupt(format!("{name} is empty"))),
     }

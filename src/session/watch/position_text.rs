@@ -40,7 +40,7 @@ fn parse(text: &str) -> Option<WatchPosition> {
 
 impl fmt::Display for WatchPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut encoded = postcard::to_allocvec(self).map_err(|_| fmt::Error)?;
+        let mut encoded = postcard::to_vec(self).map_err(|_| fmt::Error)?;
         encoded.extend(checksum(&encoded));
         write!(f, "{FORMAT_2}{}", URL_SAFE_NO_PAD.encode(encoded))
     }

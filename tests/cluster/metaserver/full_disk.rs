@@ -61,7 +61,7 @@ fn start() -> (TestCluster, Disk, Client) {
 /// Compacts the journal of a metaserver that is not running.
 fn compact(state: &Path) {
     let mut journal = redb::Database::open(state.join("meta.redb")).expect("no process has it");
-    while journal.compact().expect("there is still free space") {}
+    while journal.compact(redb::CompactionMode::Balanced).expect("there is still free space") {}
 }
 
 /// Turns the journal's unused pages into holes, so that its preallocated space is gone. A
@@ -72,7 +72,7 @@ fn dig_holes(state: &Path) {
     let file = File::options().write(true).open(&path).expect("the journal exists");
     let bytes = std::fs::read(&path).expect("it can be read");
     let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-    for (page, content) in bytes.chunks_exact(PAGE).enumerate() {
+    for (page, content) in bytes.as_chunks::<PAGE>().0.iter().enumerate() {
         if content.iter().all(|&byte| byte == 0) {
             let offset = (page * PAGE) as u64;
             fallocate(&file, flags, offset, PAGE as u64).expect("tmpfs has holes");

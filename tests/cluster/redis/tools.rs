@@ -106,7 +106,10 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
         let mut roots = RootCertStore::empty();
         roots.add(server.cert.der().clone()).expect("a valid certificate");
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-        let config = ClientConfig::builder()
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports them")
             .with_root_certificates(roots)
             .with_client_auth_cert(vec![own.cert.der().clone()], key)
             .expect("a matching key");

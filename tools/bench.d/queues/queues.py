@@ -48,7 +48,7 @@ CELERY = Library(
     4,
     0.2,
 )
-RQ = Library("RQ", "pip", "rq==2.*", "python bench_rq.py", "python bench_rq.py worker", 1, 0.2)
+RQ = Library("RQ", "pip", "rq==3.*", "python bench_rq.py", "python bench_rq.py worker", 1, 0.2)
 
 
 @dataclass

@@ -63,7 +63,7 @@ LIBRARIES = {
     ),
     "bullmq": Library(
         "npm",
-        "bullmq@6.9.0 ioredis@6.2.0",
+        "bullmq@6.9.14 ioredis@6.2.0",
         "node with_bullmq.mjs",
         "node with_bullmq.mjs worker",
         f"{NODE_QUEUE} flow",

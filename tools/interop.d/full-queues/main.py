@@ -18,7 +18,7 @@ ERROR = re.compile("Error|error|OOM")
 JOB_BYTES = (5_000, 10)
 # The registry, the packages, the producer and the worker.
 QUEUES = {
-    "rq": ("pip", "rq==2.*", "python with_rq.py", "rq worker --url {url}"),
+    "rq": ("pip", "rq==3.*", "python with_rq.py", "rq worker --url {url}"),
     "bullmq": ("npm", "bullmq@6 ioredis@6", "node with_bullmq.mjs", "node with_bullmq.mjs worker"),
 }
 

@@ -30,7 +30,7 @@ APPLICATIONS = {
     ),
     "rq": Application(
         "pip",
-        "rq==2.*",
+        "rq==3.*",
         "python with_rq.py",
         "rq worker --with-scheduler -w rq.SimpleWorker -c rq_settings",
         processes=2,

@@ -20,7 +20,10 @@ def install(registry: str, packages: str, home: Path, sources: Path) -> dict[str
             ["python3", "-m", "venv", "."],
             ["bin/pip", "--quiet", "--disable-pip-version-check", "install", *names],
         ],
-        "npm": [["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", ".", *names]],
+        "npm": [
+            ["node", "--eval", "assert(parseInt(process.versions.node) >= 26, 'needs Node.js 26')"],
+            ["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", ".", *names],
+        ],
         "system": [["which", *names]],
         "php": [["php", "-r", f"new Redis(); require '{name}';"] for name in names],
     }

@@ -22,6 +22,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use tandem_os::persist::{self, is_unreadable};
+use tandem_protocol::encoding::encode_after;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, Op};
 use tandem_store::change_log::{ChangeLog, LoggedChange};
@@ -300,7 +301,7 @@ impl ChangeFiles {
             }
         }
         let index = FileIndex { checkpoint: fingerprint(meta), previous, restarted, blocks };
-        let encoded = postcard::to_stdvec(&index).map_err(io::Error::other)?;
+        let encoded = postcard::to_vec(&index).map_err(io::Error::other)?;
         file.write_all(&encoded)?;
         file.write_all(&u32::try_from(encoded.len()).map_err(io::Error::other)?.to_le_bytes())?;
         file.write_all(&xxh3_64_with_seed(&encoded, meta.log_from).to_le_bytes())?;
@@ -367,8 +368,7 @@ fn encode_blocks(log: &ChangeLog) -> Vec<ChangeBlock> {
         if bytes.len() >= BLOCK_BYTES && op > through {
             blocks.push(ChangeBlock { through, bytes: std::mem::take(&mut bytes) });
         }
-        bytes = postcard::to_extend(&(op, is_delete, key), bytes)
-            .expect("encoding into memory cannot fail");
+        bytes = encode_after(bytes, &(op, is_delete, key));
         through = op;
     }
     blocks.push(ChangeBlock { through: log.newest(), bytes });

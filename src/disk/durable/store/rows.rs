@@ -182,12 +182,11 @@ pub fn encode(
     into.extend_from_slice(&flags.to_le_bytes());
     into.extend_from_slice(&revision.op.0.to_le_bytes());
     if flags & HAS_EXPIRATION != 0 {
-        *into = postcard::to_extend(&expiration, std::mem::take(into))
+        postcard::to_extend(&expiration, into)
             .expect("encoding an expiration into memory cannot fail");
     }
     if flags & HAS_KIND != 0 {
-        *into = postcard::to_extend(&kind, std::mem::take(into))
-            .expect("encoding a kind into memory cannot fail");
+        postcard::to_extend(&kind, into).expect("encoding a kind into memory cannot fail");
     }
     into.extend_from_slice(value);
 }

@@ -8,6 +8,7 @@ use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, SeqNo};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tandem_protocol::encoding::{describe, encode_after};
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
 
@@ -237,30 +238,28 @@ impl FjallDatabase {
         let log_from = meta.log_from;
         if let Some((shared, namespaces)) = meta.counts.as_ref().map(counts_row::split) {
             let encoded = match namespaces {
-                Some(it) => postcard::to_stdvec(&OptionalRow { log_from, content: (shared, it) }),
-                None => postcard::to_stdvec(&OptionalRow { log_from, content: shared }),
+                Some(it) => postcard::to_vec(&OptionalRow { log_from, content: (shared, it) }),
+                None => postcard::to_vec(&OptionalRow { log_from, content: shared }),
             };
             rows.write(COUNTS_KEY, encoded.expect("counts always encode")).map_err(from_fjall)?;
         }
         if !meta.partial_copies.is_empty() {
             let encoded =
-                postcard::to_stdvec(&OptionalRow { log_from, content: &meta.partial_copies });
+                postcard::to_vec(&OptionalRow { log_from, content: &meta.partial_copies });
             rows.write(PARTIAL_COPIES_KEY, encoded.expect("keys always encode"))
                 .map_err(from_fjall)?;
         } else if before.get(&PARTIAL_COPIES_KEY).map_err(storage)?.is_some() {
             rows.write_tombstone(PARTIAL_COPIES_KEY).map_err(from_fjall)?;
         }
         let head = CheckpointHeaderRow { log_from, identity: meta.identity };
-        let encoded = postcard::to_extend(&head, vec![FORMAT]);
-        let encoded = encoded.expect("encoding the head row into memory cannot fail");
-        rows.write(HEAD_KEY, encoded).map_err(from_fjall)?;
+        rows.write(HEAD_KEY, encode_after(vec![FORMAT], &head)).map_err(from_fjall)?;
         for (set, state) in &meta.sets {
             let key = [&SET_STATE_PREFIX[..], &set.0.to_be_bytes()].concat();
             rows.write(key, state.as_slice()).map_err(from_fjall)?;
         }
         let oversized: Vec<(KeySet, Record)> = changes.oversized(KEY_MAX).collect();
         if !oversized.is_empty() {
-            let encoded = postcard::to_stdvec(&oversized).expect("records always encode");
+            let encoded = postcard::to_vec(&oversized).expect("records always encode");
             rows.write(OVERSIZED_KEY, encoded).map_err(from_fjall)?;
         } else if before.get(&OVERSIZED_KEY).map_err(storage)?.is_some() {
             rows.write_tombstone(OVERSIZED_KEY).map_err(from_fjall)?;
@@ -316,8 +315,9 @@ fn table_options() -> KeyspaceCreateOptions {
 /// Reads the records whose keys are too long for a row.
 pub fn oversized(view: &KeyspaceSnapshot) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
     let Some(stored) = view.get(&OVERSIZED_KEY).map_err(storage)? else { return Ok(Vec::new()) };
-    postcard::from_bytes(&stored)
-        .map_err(|error| BaseStoreError::Corrupt(format!("cannot decode the long keys: {error}")))
+    postcard::from_bytes(&stored).map_err(|error| {
+        BaseStoreError::Corrupt(format!("cannot decode the long keys: {}", describe(&error)))
+    })
 }
 
 /// Whether the store's version file has `fjall`'s magic bytes, followed by a version.

@@ -274,11 +274,11 @@ fn rows_of_earlier_versions_are_read() {
     // An older row records its last write only in its deduplication records, if at all.
     let history = EpochHistory::starting_at(replica.committed, &replica.dedup);
     let older = RecoveredReplica { history, ..replica.clone() };
-    let row = postcard::to_stdvec(&(&replica, &tombstones, &replica.expiries));
+    let row = postcard::to_vec(&(&replica, &tombstones, &replica.expiries));
     let read = decode_row(&row.expect("encoding into memory cannot fail"));
     assert_eq!(read, Ok((older.clone(), tombstones.clone(), intact())), "a row without a history");
     let oldest = RecoveredReplica { expiries: Vec::new(), ..older };
-    let row = postcard::to_stdvec(&(&replica, &tombstones));
+    let row = postcard::to_vec(&(&replica, &tombstones));
     let read = decode_row(&row.expect("encoding into memory cannot fail"));
     assert_eq!(read, Ok((oldest, tombstones, intact())), "a row without expiries");
 }

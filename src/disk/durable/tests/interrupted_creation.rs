@@ -101,7 +101,7 @@ fn an_incompletely_created_store_is_created_again() {
                 }
             }
             name_latest(&part);
-            check_use(&part, &format!("{:?}, empty: {is_empty}", &files[..count].last()));
+            check_use(&part, &format!("{:?}, empty: {is_empty}", files[..count].last()));
         }
     }
 }

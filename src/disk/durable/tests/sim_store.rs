@@ -130,7 +130,7 @@ impl BaseStore for SimStore {
             meta.counts.as_ref().map(counts_row::split),
             &meta.partial_copies,
         );
-        let encoded = postcard::to_stdvec(&encoded).expect("encoding into memory cannot fail");
+        let encoded = postcard::to_vec(&encoded).expect("encoding into memory cannot fail");
         let sum = xxhash_rust::xxh3::xxh3_64(&encoded).to_le_bytes();
         let bytes = [&sum[..], &encoded].concat();
         let write = || {

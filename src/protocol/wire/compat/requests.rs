@@ -168,7 +168,7 @@ fn upgrade_with_opcode(operation: Operation, opcode: u64) -> Result<Command, Ref
 }
 
 fn encoded(payload: &impl Serialize) -> Value {
-    postcard::to_allocvec(payload).expect("encoding into memory cannot fail").into()
+    postcard::to_vec(payload).expect("encoding into memory cannot fail").into()
 }
 
 /// Methods that version 0.1.1 released with `Update`.

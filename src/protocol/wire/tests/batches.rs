@@ -80,13 +80,13 @@ fn the_estimated_size_fits_the_longest_message() {
         change: EntryChange::Expiring(Bytes::from(vec![b'v'; 1 << 20]), Expiry(u64::MAX)),
         written: Written::Counter(i64::MIN),
     };
-    let length = postcard::to_stdvec(&entry).expect("it encodes").len();
+    let length = postcard::to_vec(&entry).expect("it encodes").len();
     let room = entry_bytes(&entry);
     assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
     let (key, value) = (entry.key.clone(), Bytes::from(vec![b'v'; 1 << 20]));
     let expiration = Expiration::WithLease(LeaseId { set: KeySet(u16::MAX), nonce: u64::MAX });
     let row = Row { key, value, revision: base, expiration, kind: ValueKind::String };
-    let length = postcard::to_stdvec(&row).expect("it encodes").len();
+    let length = postcard::to_vec(&row).expect("it encodes").len();
     let room = row_bytes(&row.key, &row.value);
     assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
 }

@@ -179,8 +179,8 @@ fn an_empty_value_is_not_an_absent_one() {
 fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
     let member = Member { server: ServerId(2), incarnation: Incarnation(7) };
     let known = |refusal: ClusterRefusal| {
-        let number = postcard::to_allocvec(&refusal).expect("it encodes")[0];
-        let last = postcard::to_allocvec(&ClusterRefusal::DiskFull).expect("it encodes")[0];
+        let number = postcard::to_vec(&refusal).expect("it encodes")[0];
+        let last = postcard::to_vec(&ClusterRefusal::DiskFull).expect("it encodes")[0];
         number <= last
     };
     for refusal in [ClusterRefusal::Alive(member), ClusterRefusal::Outdated, ClusterRefusal::Busy] {
@@ -212,7 +212,7 @@ fn peers_agree_on_the_newest_common_minor_version() {
 
 #[test]
 fn a_server_of_the_previous_release_gets_only_messages_that_it_knows() {
-    let number = |message: &PeerMessage| postcard::to_stdvec(message).expect("it encodes")[0];
+    let number = |message: &PeerMessage| postcard::to_vec(message).expect("it encodes")[0];
     let messages = samples::all().into_iter().filter_map(|(_, message)| match message {
         Message::Peer(message) => Some(message),
         _ => None,

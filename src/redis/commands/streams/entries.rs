@@ -104,7 +104,8 @@ pub(super) fn xadd(args: &[Bytes]) -> ParseResult {
     if id == NewEntryId::Exact(StreamId::ZERO) {
         return Err(RespReply::error("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let fields = rest[1..].chunks_exact(2).map(|it| (it[0].clone(), it[1].clone())).collect();
+    let (pairs, _) = rest[1..].as_chunks();
+    let fields = pairs.iter().map(|[field, value]| (field.clone(), value.clone())).collect();
     single(&args[1], StreamOperation::Add { id, fields, creates_stream, trim }, StreamFormat::Add)
 }
 

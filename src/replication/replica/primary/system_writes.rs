@@ -93,7 +93,7 @@ impl Primary {
             let record = match decision {
                 Decision::Commit { record, intent } => {
                     is_behind |= intent > end;
-                    Some(record).filter(|_| !self.tables.transactions.lacks_parts(nonce, intent))
+                    (!self.tables.transactions.lacks_parts(nonce, intent)).then_some(record)
                 }
                 Decision::Abort => None,
             };

@@ -232,7 +232,7 @@ fn execute(
     read_all(&cluster, &load, failure_log)?;
     let apps = failure_log.record_error(apps.finish());
     // The watch and the archive of a failed cluster may never catch up.
-    let recording = Some(consumers).filter(|_| !failure_log.has_failures()).and_then(|consumers| {
+    let recording = (!failure_log.has_failures()).then_some(consumers).and_then(|consumers| {
         failure_log.record_error(consumers.finish(&cluster, load.take_other_writes()))
     });
     if !failure_log.has_failures() {

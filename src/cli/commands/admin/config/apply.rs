@@ -47,7 +47,7 @@ impl ClientTask for Args {
         let expected = self.if_version.unwrap_or(before.version);
         let apply = SettingsRequest::Apply { expected, settings: Box::new(file) };
         let bytes_max = Limits::default().body_bytes_max(Kind::ClusterRequest);
-        if !postcard::to_stdvec(&apply).is_ok_and(|it| it.len() < bytes_max) {
+        if !postcard::to_vec(&apply).is_ok_and(|it| it.len() < bytes_max) {
             return refuse(format!(
                 "the settings are larger than the {} KiB that this command can send; edit the \
                  active metaserver's cluster.toml instead",

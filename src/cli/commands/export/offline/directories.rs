@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use tandem_backup::namespaces::SHARED_NAME;
 use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::StoreResourceLimits;
+use tandem_protocol::encoding::describe;
 use tandem_protocol::keyspace::Keyspace;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::LogEnd;
@@ -108,7 +109,8 @@ impl StateDirectories {
         let mut copies: Vec<VersionedSettings> = Vec::new();
         for lock in &self.locks {
             let decoded = lock.settings()?.map(|encoded| postcard::from_bytes(&encoded));
-            copies.extend(decoded.transpose().context("cannot decode the cluster settings")?);
+            let decoded = decoded.transpose().map_err(|error| anyhow::anyhow!(describe(&error)));
+            copies.extend(decoded.context("cannot decode the cluster settings")?);
         }
         let newest = copies.into_iter().max_by_key(|it| it.version);
         let namespaces = newest.context("the directory has no cluster settings")?.namespaces;

@@ -122,7 +122,7 @@ fn export(states: &[PathBuf], task: &OfflineExportTask, format: OutputFormat) ->
             keys += 1;
             without_ttl += u64::from(row.expiration != Expiration::Never && deadline.is_none());
             let ttl_ms = deadline.map(|it| it.0.saturating_sub(now.0).max(1));
-            let string = Some(&row.value).filter(|_| !row.kind.is_collection());
+            let string = (!row.kind.is_collection()).then_some(&row.value);
             if string.is_some() && ttl_ms.is_none() {
                 let format = format.of_lines();
                 return Ok(output::record(&mut out, format, &row.key, string, row.revision)?);

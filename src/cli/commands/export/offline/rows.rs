@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use tandem_backup::{PageSpool, paged_id};
 use tandem_disk::durable::DurableEngine;
 use tandem_protocol::damage::KeyRange;
+use tandem_protocol::encoding::encode_after;
 use tandem_protocol::row::{Expiration, Row, RowChange, StoredValue};
 use tandem_protocol::system::{PAGE_PREFIX, PageKey};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
@@ -66,7 +67,7 @@ impl<'a> ReplicaRows<'a> {
         let mut pages = PageSpool::default();
         let Some(id) = paged_id(header) else { return Ok(pages) };
         // The key of a page starts with the ID of its collection.
-        self.for_each(&postcard::to_extend(&id, PAGE_PREFIX.to_vec())?, |row| {
+        self.for_each(&encode_after(PAGE_PREFIX.to_vec(), &id), |row| {
             let Some(key) = PageKey::decode(&row.key) else { return Ok(()) };
             Ok(pages.set(key.collection, key.page, Some(row.value))?)
         })?;

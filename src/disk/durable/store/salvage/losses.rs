@@ -71,7 +71,7 @@ pub fn store(directory: &Path, losses: &[LostRows]) -> Result<(), BaseStoreError
         if losses.is_empty() {
             return fs::remove_file(&path);
         }
-        let mut bytes = postcard::to_stdvec(losses).map_err(io::Error::other)?;
+        let mut bytes = postcard::to_vec(losses).map_err(io::Error::other)?;
         bytes.extend(xxh3_64(&bytes).to_le_bytes());
         let fresh = persist::with_suffix(&path, ".new");
         crate::durable::store::manifest::write_synced(&fresh, &bytes)?;

@@ -211,9 +211,9 @@ impl ModelWorld {
                 actions.push(Action::OrderResign);
             }
         }
-        for server in 0..self.slots.len() {
+        for (server, slot) in self.slots.iter().enumerate() {
             let member = abstract_meta.member(server);
-            if self.slots[server].node.is_none() && !abstract_meta.is_dead(member) {
+            if slot.node.is_none() && !abstract_meta.is_dead(member) {
                 actions.push(Action::Prove(member));
             }
         }

@@ -55,7 +55,7 @@ pub struct ModelServer {
 /// The hash leaves out the disk, because the disk always has everything that the worker knows.
 impl Hash for ModelServer {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let ModelServer { member, process, worker, engine, server_disk: _, .. } = self;
+        let ModelServer { member, process, worker, engine, .. } = self;
         (member, process, worker, engine).hash(hasher);
         engine.change_logs().for_each(|trail| trail.hash(hasher));
         (&self.wanted, &self.unanswered, self.viewed, &self.reading).hash(hasher);

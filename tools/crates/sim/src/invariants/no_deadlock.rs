@@ -203,7 +203,7 @@ mod tests {
     fn probe<'a>(set: u16, at_ms: u64, command: &'a Command, chain: &[WaitParty]) -> Probe<'a> {
         let waiters = [REQUEST].into_iter().chain(chain.iter().copied());
         let waits = waiters.zip(chain).map(|(waiter, &blocker)| {
-            (Wait { waiter, blocker }, Some(command).filter(|_| waiter == REQUEST))
+            (Wait { waiter, blocker }, (waiter == REQUEST).then_some(command))
         });
         Probe {
             set: KeySet(set),
