@@ -111,8 +111,9 @@ sections! {
         queue: Toml(r#""10s""#), AtRestart;
         /// A graceful shutdown that takes longer logs the reason.
         stop_after: Toml(r#""30s""#), AtRestart;
-        /// How long a server may be down before the metaserver rebuilds its replicas elsewhere. It
-        /// also sets the timeout of a [blocked repair](runbook.md#a-repair-is-blocked).
+        /// How long a server may be down, or stuck in a shutdown, before its replicas are rebuilt
+        /// elsewhere. It also sets the timeout of a
+        /// [blocked repair](runbook.md#a-repair-is-blocked).
         replace_after: Toml(r#""1m""#), AtRestart;
         /// A server without requests for this long uses almost no CPU. `"1year"` effectively
         /// disables this.

@@ -95,7 +95,7 @@ impl ClusterStateRef<'_> {
     }
 
     /// Whether `set` has waited long enough for a replica on `server`, which is still shutting down
-    /// (rule 80). Its remaining replicas are left alone, because their copies may be advancing.
+    /// without progress (rule 80). Its remaining replicas have the deadlines of their copies.
     pub(crate) fn is_stop_overdue(&self, set: KeySet, server: ServerId) -> bool {
         let timeout = self.options.replace_after.max(self.options.stall_timeout());
         let since = self.detector.leaving_since(server);

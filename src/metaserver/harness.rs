@@ -53,6 +53,8 @@ pub struct FakeServer {
     pub misses: BTreeSet<ServerId>,
     /// The learners to which its copies never finish.
     pub stalled_learners: BTreeSet<ServerId>,
+    /// It reports an incomplete copy of each key set of which it is not a member.
+    pub learns: bool,
     /// Its last prepared op, in every key set.
     pub last_op: Op,
     /// Whether its probe reports show a complete copy.
@@ -309,6 +311,7 @@ impl MetaHarness {
             receives_heartbeats: BTreeSet::new(),
             misses: BTreeSet::new(),
             stalled_learners: BTreeSet::new(),
+            learns: false,
             last_op: Op(0),
             serves: true,
             obeys: true,
@@ -514,6 +517,9 @@ impl FakeServer {
                 reports.push(report(entry.set, configuration.epoch, ReplicaActivity::Open));
             } else if configuration.secondaries.contains(&self.member) {
                 reports.push(report(entry.set, configuration.epoch, ReplicaActivity::Secondary));
+            } else if self.learns {
+                let activity = ReplicaActivity::Learner { complete: false };
+                reports.push(report(entry.set, configuration.epoch, activity));
             }
         }
         reports

@@ -219,7 +219,11 @@ impl MetaServer {
                 false
             }
             ToMeta::CopyProgress(received) => {
-                self.repair.on_copy_progress(cx.state(), &self.placement, member, &received);
+                let advanced =
+                    self.repair.on_copy_progress(cx.state(), &self.placement, member, &received);
+                for primary in advanced {
+                    self.detector.on_copy_progress(now, primary);
+                }
                 false
             }
             ToMeta::PeerUnreachable(peer) => {

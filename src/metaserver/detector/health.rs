@@ -40,7 +40,7 @@ pub(super) struct ServerHealth {
     /// The latest report on each replica, indexed by key set.
     reports: Vec<Option<ReceivedReport>>,
     suspected_since: Option<Time>,
-    /// When the server first requested to leave.
+    /// When the server first requested to leave, or a copy from it last advanced after that.
     leaving_since: Option<Time>,
     /// The server's port refused a connection, and no heartbeat has arrived since.
     is_refused: bool,
@@ -218,6 +218,10 @@ impl ServerHealth {
 
     pub(super) fn mark_leaving(&mut self, now: Time) {
         self.leaving_since.get_or_insert(now);
+    }
+
+    pub(super) fn mark_copy_progress(&mut self, now: Time) {
+        self.leaving_since = self.leaving_since.and(Some(now));
     }
 
     /// Records a worker's graceful shutdown. Returns how many workers have shut down.

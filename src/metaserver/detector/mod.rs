@@ -218,6 +218,13 @@ impl FailureDetector {
         self.servers.entry_or(server, || ServerHealth::new(now)).mark_leaving(now);
     }
 
+    /// A copy from `server` has advanced. If it is shutting down, so has its shutdown.
+    pub(crate) fn on_copy_progress(&mut self, now: Time, server: ServerId) {
+        if let Some(health) = self.servers.get_mut(&server) {
+            health.mark_copy_progress(now);
+        }
+    }
+
     /// A worker has shut down gracefully. Returns whether all workers of its server have.
     pub(crate) fn on_worker_left(
         &mut self,
@@ -305,7 +312,7 @@ impl FailureDetector {
         }
     }
 
-    /// When the latest incarnation of `server` requested to leave.
+    /// Since when the latest incarnation of `server` has been leaving without a copy that advances.
     pub(crate) fn leaving_since(&self, server: ServerId) -> Option<Time> {
         self.servers.get(&server)?.leaving_since()
     }

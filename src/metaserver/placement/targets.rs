@@ -156,8 +156,8 @@ impl Placement {
         }
     }
 
-    /// Replaces the `vacating` servers in the target of `set`, preferably by members or by the
-    /// running `substitute`. Returns the servers that were replaced.
+    /// Replaces the `vacating` servers in the target of `set`, and returns those that it replaced.
+    /// The running `substitute` comes first, even if a later move has to separate the zones.
     fn reassign_in(
         &self,
         cx: &mut MetaContext,
@@ -186,11 +186,11 @@ impl Placement {
             let is_new = |it: &ServerAllocation| !target.contains(&it.server);
             let is_apart =
                 |it: &ServerAllocation| is_new(it) && !self.zones.conflicts(it.server, &others);
-            let is_member = |it: &ServerAllocation| {
-                members.contains(&it.server) || Some(it.server) == substitute
-            };
+            let is_member = |it: &ServerAllocation| members.contains(&it.server);
+            let is_substitute = |it: &ServerAllocation| is_new(it) && Some(it.server) == substitute;
             let to = shares
-                .receiver(set, SpaceLevel::High, is_apart, is_member)
+                .receiver(set, SpaceLevel::High, is_substitute, is_member)
+                .or_else(|| shares.receiver(set, SpaceLevel::High, is_apart, is_member))
                 .or_else(|| shares.receiver(set, SpaceLevel::High, is_new, is_member))
                 .or_else(|| shares.last_resort(set, is_apart))
                 .or_else(|| shares.last_resort(set, is_new));

@@ -148,16 +148,22 @@ impl Repair {
     }
 
     /// The server to which a stopping primary is copying `set`, unless that copy has stalled.
-    /// Another choice would discard its progress.
+    /// Another choice would discard its progress. A new metaserver finds it in the reports.
     pub(crate) fn running_substitute(
         &self,
         state: ClusterStateRef,
         set: KeySet,
     ) -> Option<ServerId> {
         let primary = state.ledger.configuration(set)?.primary.server;
-        let learner = self.epoch(set).copy?.subject;
-        (state.ledger.is_leaving(primary) && !self.is_stalled(state, set, learner))
-            .then_some(learner.server)
+        if !state.ledger.is_leaving(primary) {
+            return None;
+        }
+        let reported = || {
+            let listed = state.registry.listed();
+            listed.filter_map(|id| state.available(id)).find(|&it| is_learning(state, it, set))
+        };
+        let learner = self.epoch(set).copy.map(|it| it.subject).or_else(reported)?;
+        (!self.is_stalled(state, set, learner)).then_some(learner.server)
     }
 
     /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only

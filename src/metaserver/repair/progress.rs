@@ -121,14 +121,16 @@ impl Repair {
         });
     }
 
-    /// `learner` has received these numbers of bytes since its last report.
+    /// `learner` has received these numbers of bytes since its last report. Returns the primaries
+    /// whose copies have advanced.
     pub(crate) fn on_copy_progress(
         &mut self,
         state: ClusterStateRef,
         placement: &Placement,
         learner: Member,
         received: &[(KeySet, u64)],
-    ) {
+    ) -> Vec<ServerId> {
+        let mut advanced = Vec::new();
         self.progress_reporters.insert(learner.server);
         for &(set, bytes) in received.iter().filter(|(_, bytes)| *bytes > 0) {
             let latest = self.sets.get_mut(usize::from(set.0)).map(|it| &mut it.timers.latest);
@@ -145,8 +147,10 @@ impl Repair {
                 copy.idle_time = Span::ZERO;
                 copy.lowest_lag = None;
                 self.links.on_progress(state.now, copy.pair());
+                advanced.extend(state.ledger.configuration(set).map(|it| it.primary.server));
             }
         }
+        advanced
     }
 
     /// Advances the timer of the copy of `set`.

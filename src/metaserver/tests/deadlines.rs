@@ -334,6 +334,39 @@ fn a_copy_that_stalls_on_a_full_server_waits_for_space_anywhere() {
     }
 }
 
+#[test]
+fn a_new_metaserver_keeps_the_substitute_of_a_stopping_server() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
+    cluster.kill(2);
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cluster.send(1, ToMeta::Leaving);
+    cluster.run(SECOND);
+    cluster.start(ServerId(2));
+    cluster.run(SECOND);
+    cluster.fake(3).learns = true;
+    cluster.restart_meta();
+    cluster.send(1, ToMeta::Leaving);
+    cluster.run(SECOND.scaled(5, 1));
+    assert_eq!(holders(&mut cluster, 0), [1]);
+    cluster.fake(1).stalled_learners.clear();
+    cluster.until("the copy has finished", |it| holders(it, 0) == [3]);
+}
+
+#[test]
+fn a_server_whose_long_shutdown_advances_keeps_its_places() {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 1));
+    cluster.fake(1).stalled_learners.insert(ServerId(2));
+    cluster.send(1, ToMeta::Leaving);
+    learn(&mut cluster, 30, 1_000);
+    cluster.fake(1).stalled_learners.clear();
+    cluster.until("the substitute has the replica", |it| holders(it, 0) == [2]);
+    cluster.run(SECOND);
+    cluster.send(1, ToMeta::Left);
+    cluster.fake(1).up = false;
+    cluster.start(ServerId(1));
+    cluster.until("the next process has the replica", |it| holders(it, 0) == [1]);
+}
+
 /// Server 1 shuts down, and never exits.
 fn with_endless_stop(servers: u16) -> MetaHarness {
     let mut cluster = MetaHarness::initialized(settings(servers, 1, 2));
@@ -364,8 +397,10 @@ fn a_slow_copy_from_a_server_that_is_shutting_down_continues() {
 
 #[test]
 fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() {
-    for (replicas, substitute) in [(1, 3), (2, 4)] {
-        let mut cluster = MetaHarness::initialized(settings(substitute, 1, replicas));
+    for (replicas, substitute, zones) in [(1, 3, vec![]), (2, 4, vec![]), (2, 4, vec![1, 4])] {
+        let zones = zones.into_iter().map(|it| (ServerId(it), 1)).collect();
+        let options = MetaOptions { zones, ..settings(substitute, 1, replicas) };
+        let mut cluster = MetaHarness::initialized(options);
         let (idle, substitute) = (substitute - 1, ServerId(substitute));
         (2..=idle).for_each(|server| cluster.kill(server));
         cluster.fake(1).stalled_learners.insert(substitute);

@@ -54,8 +54,8 @@ pub fn log_note(note: MetaEvent) {
             summary::record(Level::INFO, set, message, format_args!(""));
         }
         MetaEvent::Replaced { server, sets } => {
-            tracing::warn!(%server, sets, "server is down: re-replicating its key sets on other \
-                servers");
+            tracing::warn!(%server, sets, "server is down or stuck in its shutdown: \
+                re-replicating its key sets on other servers");
         }
         MetaEvent::Vacated { server, sets } => {
             tracing::info!(%server, sets, "draining server: moving its replicas to other servers");
