@@ -94,13 +94,20 @@ impl ClusterStateRef<'_> {
         self.detector.downtime(self.now, self.ledger, server)
     }
 
-    /// Whether `set` has waited long enough for a replica on `server`, which is still shutting down
-    /// without progress (rule 80). Its remaining replicas have the deadlines of their copies.
-    pub(crate) fn is_stop_overdue(&self, set: KeySet, server: ServerId) -> bool {
+    /// How much longer `set` waits for a replica on `server`, if that server is shutting down and
+    /// has none (rule 80). With all of its replicas, it waits while the server's copies advance.
+    pub(crate) fn stop_timeout(&self, set: KeySet, server: ServerId) -> Option<Span> {
+        self.ledger.live_member(server).filter(|&it| !self.ledger.is_member(set, it))?;
+        let shutdown = self.detector.shutdown(server)?;
+        let replicas = self.ledger.configuration(set).map_or(0, |it| it.members().count());
+        let is_short = replicas < self.ledger.target(set).len();
+        let waited = self.now.since(if is_short { shutdown.started } else { shutdown.advanced });
         let timeout = self.options.replace_after.max(self.options.stall_timeout());
-        let since = self.detector.leaving_since(server);
-        since.is_some_and(|at| self.now.since(at) >= timeout)
-            && self.ledger.live_member(server).is_some_and(|it| !self.ledger.is_member(set, it))
+        Some(Span(timeout.0.saturating_sub(waited.0)))
+    }
+
+    pub(crate) fn is_stop_overdue(&self, set: KeySet, server: ServerId) -> bool {
+        self.stop_timeout(set, server) == Some(Span::ZERO)
     }
 
     /// Whether most servers were suspected at about the same time, which suggests that the

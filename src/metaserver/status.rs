@@ -167,6 +167,7 @@ impl StatusReporter<'_> {
         } else if !self.placement.vacates(state, row.set, server) {
             let within =
                 Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
+            let within = state.stop_timeout(row.set, server).map_or(within, |it| it.min(within));
             ShortageAction::Replaced { within }
         } else if state.in_grace_period() {
             // Placement has not looked for other servers yet.

@@ -40,8 +40,7 @@ pub(super) struct ServerHealth {
     /// The latest report on each replica, indexed by key set.
     reports: Vec<Option<ReceivedReport>>,
     suspected_since: Option<Time>,
-    /// When the server first requested to leave, or a copy from it last advanced after that.
-    leaving_since: Option<Time>,
+    shutdown: Option<Shutdown>,
     /// The server's port refused a connection, and no heartbeat has arrived since.
     is_refused: bool,
     /// An administrator wants its replicas reassigned while it is down.
@@ -67,6 +66,15 @@ struct ReceivedReport {
     report: ReplicaHeartbeat,
 }
 
+/// The graceful shutdown of a server.
+#[derive(Clone, Copy, Debug, Hash)]
+pub(crate) struct Shutdown {
+    /// When the server first requested to leave.
+    pub started: Time,
+    /// When a copy from it last advanced, or else `started`.
+    pub advanced: Time,
+}
+
 impl ServerHealth {
     pub(super) fn new(now: Time) -> ServerHealth {
         ServerHealth {
@@ -76,7 +84,7 @@ impl ServerHealth {
             lateness: LagEstimator::default(),
             reports: Vec::new(),
             suspected_since: None,
-            leaving_since: None,
+            shutdown: None,
             is_refused: false,
             is_abandoned: false,
         }
@@ -212,16 +220,18 @@ impl ServerHealth {
         self.is_abandoned = true;
     }
 
-    pub(super) fn leaving_since(&self) -> Option<Time> {
-        self.leaving_since
+    pub(super) fn shutdown(&self) -> Option<Shutdown> {
+        self.shutdown
     }
 
     pub(super) fn mark_leaving(&mut self, now: Time) {
-        self.leaving_since.get_or_insert(now);
+        self.shutdown.get_or_insert(Shutdown { started: now, advanced: now });
     }
 
     pub(super) fn mark_copy_progress(&mut self, now: Time) {
-        self.leaving_since = self.leaving_since.and(Some(now));
+        if let Some(shutdown) = &mut self.shutdown {
+            shutdown.advanced = now;
+        }
     }
 
     /// Records a worker's graceful shutdown. Returns how many workers have shut down.

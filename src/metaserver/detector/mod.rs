@@ -27,7 +27,7 @@ use crate::effect::MetaEffect;
 use crate::state::{Ledger, Outbox, ServerMap};
 use health::ServerHealth;
 
-pub(crate) use health::HeartbeatHeader;
+pub(crate) use health::{HeartbeatHeader, Shutdown};
 
 /// Servers that were suspected within this window count as having failed together.
 const MASS_FAILURE_WINDOW: Span = Span::from_millis(60_000);
@@ -312,9 +312,9 @@ impl FailureDetector {
         }
     }
 
-    /// Since when the latest incarnation of `server` has been leaving without a copy that advances.
-    pub(crate) fn leaving_since(&self, server: ServerId) -> Option<Time> {
-        self.servers.get(&server)?.leaving_since()
+    /// The shutdown of the latest incarnation of `server`.
+    pub(crate) fn shutdown(&self, server: ServerId) -> Option<Shutdown> {
+        self.servers.get(&server)?.shutdown()
     }
 
     /// Whether the host of `server` has rejected the probes of its port since its last heartbeat.

@@ -210,9 +210,11 @@ impl Placement {
     ) -> Option<Member> {
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
         self.receivers(state).filter(is_new).min_by_key(|it| {
-            let is_too_large = self.usage.would_reach(state, set, it.server, SpaceLevel::High);
-            let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
             let is_other = Some(it.server) != current;
+            // The used space of the current one already includes a part of the copy.
+            let is_too_large =
+                is_other && self.usage.would_reach(state, set, it.server, SpaceLevel::High);
+            let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
             (is_too_large, has_stalled, is_other, state.ledger.replica_count(it.server), it.server)
         })
     }

@@ -187,9 +187,10 @@ impl Placement {
             let is_apart =
                 |it: &ServerAllocation| is_new(it) && !self.zones.conflicts(it.server, &others);
             let is_member = |it: &ServerAllocation| members.contains(&it.server);
+            // Its used space already includes a part of the copy.
             let is_substitute = |it: &ServerAllocation| is_new(it) && Some(it.server) == substitute;
             let to = shares
-                .receiver(set, SpaceLevel::High, is_substitute, is_member)
+                .receiver(set, SpaceLevel::High, is_substitute, |_| true)
                 .or_else(|| shares.receiver(set, SpaceLevel::High, is_apart, is_member))
                 .or_else(|| shares.receiver(set, SpaceLevel::High, is_new, is_member))
                 .or_else(|| shares.last_resort(set, is_apart))

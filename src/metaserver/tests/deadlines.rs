@@ -367,6 +367,22 @@ fn a_server_whose_long_shutdown_advances_keeps_its_places() {
     cluster.until("the next process has the replica", |it| holders(it, 0) == [1]);
 }
 
+#[test]
+fn a_key_set_that_lacks_a_replica_does_not_wait_for_other_copies_of_a_stopping_server() {
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
+    assert_eq!((holders(&mut cluster, 0), holders(&mut cluster, 2)), (vec![1, 2], vec![1, 3]));
+    cluster.kill(2);
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cluster.send(1, ToMeta::Leaving);
+    for _ in 0..15 {
+        cluster.send(3, ToMeta::CopyProgress(vec![(SET, 1_000)]));
+        cluster.run(SECOND);
+    }
+    cluster.start(ServerId(2));
+    cluster.run(SECOND.scaled(2, 1));
+    assert_eq!(holders(&mut cluster, 2), [2, 3]);
+}
+
 /// Server 1 shuts down, and never exits.
 fn with_endless_stop(servers: u16) -> MetaHarness {
     let mut cluster = MetaHarness::initialized(settings(servers, 1, 2));
@@ -408,6 +424,10 @@ fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() 
         cluster.run(SECOND);
         // It is now the first choice, both as a substitute and to replace a dead secondary.
         cluster.start(ServerId(idle));
+        // The partial copy leaves too little space for a whole one.
+        cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
+        let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
+        cluster.send(substitute.0, ToMeta::Space(space));
         for _ in 0..15 {
             cluster.send(substitute.0, ToMeta::CopyProgress(vec![(SET, 1_000)]));
             cluster.run(SECOND);
