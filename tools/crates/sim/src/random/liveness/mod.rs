@@ -29,6 +29,11 @@ use crate::world::World;
 /// may try each of five servers in turn for two missing replicas.
 const BOUND: Span = Span::from_millis(150_000);
 
+/// How long the clients run if a disk stalls and chunks are small. An incremental resync then
+/// covers one or two writes per round trip, so the clients can outrun it for good. With real
+/// chunks, such a copy would soon exceed the size limit of rule 80.
+const LOAD_DURING_STALLS: Span = Span::from_millis(50_000);
+
 /// How long the recovery must hold: longer than it takes to notice a cut or a hung disk.
 const STABILITY: Span = Span::from_millis(5_000);
 
@@ -73,9 +78,12 @@ impl RandomDriver<'_> {
         let faults = self.world.lasting_faults().to_vec();
         let has_stalls = faults.iter().any(|it| matches!(it, LastingFault::StallingDisk(_)));
         let stability = if has_stalls { STABILITY_BETWEEN_STALLS } else { STABILITY };
+        let is_slow = has_stalls && self.has_small_chunks();
+        let load_until = is_slow.then(|| self.world.now() + LOAD_DURING_STALLS);
         let (mut recovered_at, mut polls) = (None, 0u32);
         while recovered_at.is_none_or(|at| self.world.now() < at + stability) {
-            if polls.is_multiple_of(POLLS_PER_GRANT) {
+            let has_load = load_until.is_none_or(|until| self.world.now() < until);
+            if has_load && polls.is_multiple_of(POLLS_PER_GRANT) {
                 self.grant_operations(1);
             }
             polls += 1;

@@ -29,13 +29,12 @@ impl RandomDriver<'_> {
     /// Imposes the lasting faults. Those that exceed the fault budget are left out.
     pub(super) fn impose_lasting_faults(&mut self, rng: &mut Rng) {
         let settings = &self.world.settings;
-        let has_small_chunks =
-            settings.limits.chunk_items_max <= 2 || settings.limits.chunk_bytes_max <= 16;
+
         // A metaserver that spawns its servers is on their machine, and starts them at once.
         let can_reboot = settings.durable && !settings.spawn;
         let shares = [
             6,
-            u64::from(has_small_chunks),
+            u64::from(self.has_small_chunks()),
             2 * u64::from(self.space_faults.is_some() && settings.durable),
             4 * u64::from(self.damage.is_some() && can_reboot),
         ];
@@ -45,6 +44,11 @@ impl RandomDriver<'_> {
             2 => self.restart_among_full_servers(rng),
             _ => self.reboot_the_only_intact_replica(rng),
         }
+    }
+
+    pub(super) fn has_small_chunks(&self) -> bool {
+        let limits = self.world.settings.limits;
+        limits.chunk_items_max <= 2 || limits.chunk_bytes_max <= 16
     }
 
     fn impose(&mut self, fault: LastingFault) {
