@@ -21,6 +21,9 @@ need() {
 # need_compilers: fails without Rust, or without the C compiler that the cryptography library needs.
 need_compilers() { need cargo "$rustup and $compiler" && need cc "$rustup and $compiler"; }
 
+# use_installed_node: prefers the Node.js of .ci/install, if that had to install one.
+use_installed_node() { PATH=$(realpath -m "${CARGO_TARGET_DIR:-target}/tools/nodejs/bin"):$PATH; }
+
 # need_node: fails without Node.js 26 or later, or without npm.
 need_node() {
     local remedy="install Node.js 26 from https://nodejs.org, or run .ci/install interop"

@@ -46,8 +46,10 @@ enum LoggerMessage {
     Flush(SyncSender<()>),
 }
 
-/// The default filter. It suppresses the storage library's messages about each file.
-const DEFAULT_FILTER: &str = "info,fjall=warn,lsm_tree=warn,rustls=error";
+/// The default filter. It suppresses the storage library's messages about each file, and its
+/// advice on a cache size that operators cannot set.
+const DEFAULT_FILTER: &str =
+    "info,fjall=warn,lsm_tree=warn,lsm_tree::tree=error,lsm_tree::tree::ingest=warn,rustls=error";
 
 /// The environment variable with the log filter.
 const VARIABLE: &str = "TANDEM_LOG";

@@ -17,7 +17,7 @@ for (const RESP of [2, 3]) {
   client.destroy();
 }
 
-const io = new Redis({ port });
+const io = new Redis({ port, protocol: 2 });
 assert.equal(await io.set("greeting", "hello", "PX", 60000), "OK");
 assert.deepEqual(await io.mget("greeting", "absent"), ["hello", null]);
 const replies = await io.pipeline().set("a", 1).incr("a").get("a").exec();
