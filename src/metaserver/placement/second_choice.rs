@@ -119,6 +119,17 @@ impl Placement {
         }
     }
 
+    /// Whether `server` can hold `set` although it is short of space. A member needs none, and a
+    /// former member only enough for the writes that it has missed.
+    pub(super) fn has_data(&self, pass: &PlacementPass, set: KeySet, server: ServerId) -> bool {
+        let state = pass.state();
+        state.available(server).filter(|_| self.is_active(state, server)).is_some_and(|it| {
+            state.ledger.is_member(set, it)
+                || (pass.repair.may_have_data(state, set, it)
+                    && !pass.repair.lacks_space(state, self, set, it))
+        })
+    }
+
     /// The best server to receive `set` instead of `blocked`, and when copies to it last stalled.
     fn other_receiver(
         &self,
@@ -130,18 +141,11 @@ impl Placement {
         let (state, links) = (pass.state(), pass.repair.links());
         let primary = state.ledger.configuration(set)?.primary.server;
         let others = without(state.ledger.target(set), blocked);
-        // A former member needs space only for the writes that it has missed.
-        let can_return = |server| {
-            state.available(server).is_some_and(|it| {
-                pass.repair.may_have_data(state, set, it)
-                    && self.is_active(state, server)
-                    && !pass.repair.lacks_space(state, self, set, it)
-            })
-        };
+
         let candidates = state.ledger.server_ids().filter(|&server| {
             let has_room = shares.of(server).is_some_and(|share| shares.may_repair(share, set));
             state.is_outsider(set, server)
-                && (has_room || can_return(server))
+                && (has_room || self.has_data(pass, set, server))
                 && !links.has_just_stalled(state, ServerPair::new(primary, server))
         });
         let ranked = candidates.map(|server| {

@@ -36,16 +36,17 @@ impl Placement {
         }
     }
 
-    /// Extends short targets with the servers that hold the least and have enough space.
+    /// Extends short targets with the servers that hold the least and have enough space, or else
+    /// with full servers that have the data.
     pub(super) fn grow_targets(&self, pass: &mut PlacementPass) {
         let replicas = usize::from(pass.cx.ledger.cluster().replicas);
         let short = pass.rows().filter(|row| row.target.len() < replicas);
         let mut short: Vec<_> = short.map(|row| row.set).collect();
         let mut shares = if short.is_empty() { return } else { self.shares(pass.state()) };
         short.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
-        let ledger = &mut *pass.cx.ledger;
         for set in short {
-            while ledger.target(set).len() < replicas {
+            while pass.cx.ledger.target(set).len() < replicas {
+                let ledger = &*pass.cx.ledger;
                 let target = ledger.target(set);
                 let members = || ledger.configuration(set).into_iter().flat_map(|it| it.members());
                 let is_member =
@@ -55,10 +56,16 @@ impl Placement {
                     candidates.filter(|it| is_member(it) || shares.may_repair(it, set)).min_by_key(
                         |it| (self.zones.conflicts(it.server, target), shares.burden(it, set)),
                     );
-                let Some(&share) = best else { break };
-                shares.add_replica(set, share.server, !is_member(&share));
-                let Some(row) = ledger.set_mut(set) else { break };
-                row.target.push(share.server);
+                let server = if let Some(&share) = best {
+                    shares.add_replica(set, share.server, !is_member(&share));
+                    Some(share.server)
+                } else {
+                    ledger
+                        .server_ids()
+                        .find(|it| !target.contains(it) && self.has_data(pass, set, *it))
+                };
+                let Some((server, row)) = server.zip(pass.cx.ledger.set_mut(set)) else { break };
+                row.target.push(server);
             }
         }
     }

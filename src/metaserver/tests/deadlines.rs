@@ -319,6 +319,25 @@ fn a_full_former_member_replaces_a_full_receiver_without_data() {
 }
 
 #[test]
+fn a_short_target_takes_a_full_server_that_has_the_data() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    // A rebuild during a repair leaves such a target.
+    for record in &mut cluster.disk {
+        if let MetaRecord::Set(row) = record {
+            row.target.truncate(1);
+        }
+    }
+    cluster.restart_meta();
+    (1..=3).for_each(|server| report_level(&mut cluster, server, SpaceLevel::Hard));
+    cluster.run(SECOND.scaled(5, 1));
+    let target = cluster.disk.iter().rev().find_map(|record| match record {
+        MetaRecord::Set(row) => Some(row.target.as_slice()),
+        _ => None,
+    });
+    assert_eq!(target, Some([1, 2].map(ServerId).as_slice()));
+}
+
+#[test]
 fn a_copy_that_stalls_on_a_full_server_waits_for_space_anywhere() {
     for freed in [2, 3] {
         let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
