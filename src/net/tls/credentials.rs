@@ -227,6 +227,9 @@ pub fn provider() -> CryptoProvider {
     provider.cipher_suites.sort_by_key(|it| it.suite() != first);
     provider.secure_random = &KernelRandom;
     provider.kx_groups.retain(|it| it.name() != NamedGroup::X25519MLKEM768);
+    // A client also sends a share of the first classical group. That of X25519 costs nothing,
+    // because it is a part of the hybrid share.
+    provider.kx_groups.sort_by_key(|it| it.name() != NamedGroup::X25519);
     provider.kx_groups.insert(0, &HybridKeyExchange);
     provider
 }
