@@ -125,7 +125,8 @@ impl RandomDriver<'_> {
 }
 
 /// The members that an incremental resync can restore. A disk that has lost writes may be older
-/// than the primary's change log, and then needs a full copy (rule 5).
+/// than the primary's change log, and then needs a full copy (rule 5). A member outside the
+/// target may be about to delete its replica (rule 19).
 fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<ServerId> {
     let has_lost_writes = |member: Member| {
         let disk = world.servers.get(&member.server).and_then(|it| it.server_disk.as_ref());
@@ -133,7 +134,8 @@ fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<Ser
     };
     let with_data = world.members_with_data(set, configuration);
     let intact = configuration.members().filter(|&it| !has_lost_writes(it));
-    intact.map(|it| it.server).filter(|it| with_data.contains(it)).collect()
+    let target = world.meta.disk.set(set).map(|row| &row.target[..]).unwrap_or_default();
+    intact.map(|it| it.server).filter(|it| with_data.contains(it) && target.contains(it)).collect()
 }
 
 /// The repair of a disaster needs an administrator and every server.
