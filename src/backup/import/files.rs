@@ -47,13 +47,13 @@ pub fn with_redis_warning(items: ImportItems<'_>) -> ImportItems<'_> {
 }
 
 /// Without a limit, a deep tree would use up the file descriptors.
-const OPEN_DIRECTORIES_MAX: usize = 10;
+const DESCRIPTORS_MAX: usize = 10;
 
 /// The files below `root`, sorted by path. Symbolic links are followed. A file that is unreadable
 /// or longer than `length_max` bytes becomes an `ImportItem::Missing`.
 pub fn items(root: &Path, length_max: usize) -> ImportItems<'_> {
     let entries =
-        WalkDir::new(root).follow_links(true).max_open(OPEN_DIRECTORIES_MAX).sort_by_file_name();
+        WalkDir::new(root).follow_links(true).max_open(DESCRIPTORS_MAX).sort_by_file_name();
     let entries = entries.into_iter().filter_entry(|entry| !is_kubernetes_internal(entry));
     Box::new(entries.filter_map(move |entry| {
         let missing = |message: String| Some(Ok(ImportItem::Missing(message)));

@@ -211,9 +211,9 @@ impl Placement {
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
         self.receivers(state).filter(is_new).min_by_key(|it| {
             let is_other = Some(it.server) != current;
-            // The used space of the current one already includes a part of the copy.
+            // The current one is known to have space for the rest of its copy.
             let is_too_large =
-                is_other && self.usage.would_reach(state, set, it.server, SpaceLevel::High);
+                is_other && self.usage.would_reach(state, set, it.server, 0, SpaceLevel::High);
             let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
             (is_too_large, has_stalled, is_other, state.ledger.replica_count(it.server), it.server)
         })

@@ -60,14 +60,29 @@ impl Placement {
                     shares.add_replica(set, share.server, !is_member(&share));
                     Some(share.server)
                 } else {
-                    ledger
-                        .server_ids()
-                        .find(|it| !target.contains(it) && self.has_data(pass, set, *it))
+                    self.full_holder(pass, set)
                 };
                 let Some((server, row)) = server.zip(pass.cx.ledger.set_mut(set)) else { break };
                 row.target.push(server);
             }
         }
+    }
+
+    /// A server that is short of space, but has the data of `set` and is not in its target.
+    fn full_holder(&self, pass: &PlacementPass, set: KeySet) -> Option<ServerId> {
+        let state = pass.state();
+        let target = state.ledger.target(set);
+        let is_member =
+            |server| state.available(server).is_some_and(|it| state.ledger.is_member(set, it));
+        // With `everywhere`, a full server that returns is not needed, and would block writes.
+        let is_everywhere = replication::is_everywhere(state.options, state.ledger);
+        let holders = state
+            .ledger
+            .server_ids()
+            .filter(|&it| !target.contains(&it) && self.has_data(pass, set, it));
+        holders
+            .filter(|&it| is_member(it) || !is_everywhere)
+            .min_by_key(|&it| (!is_member(it), self.zones.conflicts(it, target)))
     }
 
     /// Shortens the long targets of settled key sets. It drops a server whose zone has another
@@ -144,7 +159,7 @@ impl Placement {
         let mut reassigned: BTreeMap<ServerId, u16> = BTreeMap::new();
         for (set, vacating) in sets {
             let before = pass.cx.ledger.target(set).to_vec();
-            let substitute = pass.repair.running_substitute(pass.state(), set);
+            let substitute = pass.repair.running_substitute(pass.state(), self, set);
             let replaced = self.reassign_in(&mut pass.cx, set, &vacating, substitute, &mut shares);
             let successors = pass.cx.ledger.target(set).iter().filter(|it| !before.contains(it));
             for (&server, &successor) in replaced.iter().zip(successors) {
@@ -194,7 +209,7 @@ impl Placement {
             let is_apart =
                 |it: &ServerAllocation| is_new(it) && !self.zones.conflicts(it.server, &others);
             let is_member = |it: &ServerAllocation| members.contains(&it.server);
-            // Its used space already includes a part of the copy.
+            // It is known to have space for the rest of its copy.
             let is_substitute = |it: &ServerAllocation| is_new(it) && Some(it.server) == substitute;
             let to = shares
                 .receiver(set, SpaceLevel::High, is_substitute, |_| true)

@@ -234,16 +234,18 @@ impl ClusterSpaceUsage {
             / replicas.max(1)
     }
 
-    /// Whether `set` alone is known to fill `server` to `level`.
+    /// Whether `set` alone is known to fill `server` to `level`. The server's used space already
+    /// includes `received_bytes` of it.
     pub(crate) fn would_reach(
         &self,
         state: ClusterStateRef,
         set: KeySet,
         server: ServerId,
+        received_bytes: u64,
         level: SpaceLevel,
     ) -> bool {
         self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
-            let used = space.used.saturating_add(size.footprint());
+            let used = space.used.saturating_add(size.footprint().saturating_sub(received_bytes));
             state.options.thresholds.level(used, space.capacity, level) >= level
         })
     }

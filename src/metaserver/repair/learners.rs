@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::ReplicaActivity;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
 
 use super::batch::{BatchHeader, MessageBatch};
@@ -142,16 +143,18 @@ impl Repair {
             // If all members are shutting down, another server has to hold the key set meanwhile.
             let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
                 && !configuration.members().any(|it| state.is_available(it));
-            let current = self.running_substitute(state, set);
+            let current = self.running_substitute(state, placement, set);
             needs_substitute.then(|| placement.substitute(state, set, configuration, current))?
         })
     }
 
-    /// The server to which a stopping primary is copying `set`, unless that copy has stalled.
-    /// Another choice would discard its progress. A new metaserver finds it in the reports.
+    /// The server to which a stopping primary is copying `set`, unless that copy has stalled or
+    /// its rest does not fit. Another choice would discard its progress. A new metaserver finds it
+    /// in the reports.
     pub(crate) fn running_substitute(
         &self,
         state: ClusterStateRef,
+        placement: &Placement,
         set: KeySet,
     ) -> Option<ServerId> {
         let primary = state.ledger.configuration(set)?.primary.server;
@@ -163,7 +166,10 @@ impl Repair {
             listed.filter_map(|id| state.available(id)).find(|&it| is_learning(state, it, set))
         };
         let learner = self.epoch(set).copy.map(|it| it.subject).or_else(reported)?;
-        (!self.is_stalled(state, set, learner)).then_some(learner.server)
+        let received = self.received_bytes(state, set, learner);
+        let is_too_large =
+            placement.usage().would_reach(state, set, learner.server, received, SpaceLevel::High);
+        (!is_too_large && !self.is_stalled(state, set, learner)).then_some(learner.server)
     }
 
     /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only

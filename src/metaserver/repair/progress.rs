@@ -251,6 +251,18 @@ impl Repair {
         Some((pair, self.set(set).timers.latest.filter(is_current)))
     }
 
+    /// How much of `set` `learner` has reported to this metaserver.
+    pub(super) fn received_bytes(
+        &self,
+        state: ClusterStateRef,
+        set: KeySet,
+        learner: Member,
+    ) -> u64 {
+        self.copy_to(state, set, learner)
+            .and_then(|(_, copy)| copy)
+            .map_or(0, |it| it.received_bytes)
+    }
+
     /// Whether the copy of `set` to `learner` has missed its deadline. A copy that has not started
     /// shares the result of the other copies between the same servers.
     pub(crate) fn is_stalled(&self, state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
@@ -300,7 +312,7 @@ impl Repair {
         let usage = placement.usage();
         let is_full = usage.level(learner.server) >= SpaceLevel::Hard;
         if self.ran_out_of_space(state, set, learner) {
-            return is_full || usage.would_reach(state, set, learner.server, SpaceLevel::Hard);
+            return is_full || usage.would_reach(state, set, learner.server, 0, SpaceLevel::Hard);
         }
         is_full && !self.may_have_data(state, set, learner)
     }

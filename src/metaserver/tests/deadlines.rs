@@ -444,6 +444,7 @@ fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() 
         // It is now the first choice, both as a substitute and to replace a dead secondary.
         cluster.start(ServerId(idle));
         // The partial copy leaves too little space for a whole one.
+        cluster.send(substitute.0, ToMeta::CopyProgress(vec![(SET, 25 << 30)]));
         cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
         let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
         cluster.send(substitute.0, ToMeta::Space(space));
@@ -455,6 +456,36 @@ fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() 
         cluster.fake(1).stalled_learners.clear();
         cluster.until("the copy has finished", |it| holders(it, 0).contains(&substitute.0));
     }
+}
+
+#[test]
+fn a_substitute_that_is_too_small_gives_way_to_a_server_with_space() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
+    cluster.kill(2);
+    cluster.fake(1).stalled_learners.insert(ServerId(3));
+    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
+    let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
+    cluster.send(3, ToMeta::Space(space));
+    cluster.send(1, ToMeta::Leaving);
+    cluster.run(SECOND);
+    cluster.start(ServerId(2));
+    cluster.run(SECOND.scaled(2, 1));
+    assert_eq!(holders(&mut cluster, 0), [2]);
+}
+
+#[test]
+fn a_full_server_that_returns_does_not_join_key_sets_that_are_on_all_servers() {
+    let mut cluster =
+        MetaHarness::initialized(MetaOptions { everywhere: true, ..settings(3, 1, 3) });
+    report_level(&mut cluster, 3, SpaceLevel::Hard);
+    cluster.fake(3).up = false;
+    cluster.run(cluster.settings.replace_after + SECOND.scaled(5, 1));
+    assert_eq!(holders(&mut cluster, 0), [1, 2]);
+    cluster.fake(3).up = true;
+    cluster.run(SECOND.scaled(5, 1));
+    assert_eq!(holders(&mut cluster, 0), [1, 2]);
+    report_level(&mut cluster, 3, SpaceLevel::Ok);
+    cluster.until("it has a replica", |it| holders(it, 0) == [1, 2, 3]);
 }
 
 #[test]

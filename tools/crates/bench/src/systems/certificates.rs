@@ -78,7 +78,7 @@ pub fn client_config(files: &CertificateFiles, protocols: &[&[u8]]) -> Result<Ar
     roots.add(CertificateDer::from_pem_file(&files.authority)?)?;
     let chain = CertificateDer::pem_file_iter(&files.certificate)?.collect::<Result<_, _>>()?;
     let key = PrivateKeyDer::from_pem_file(&files.key)?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let provider = Arc::new(tandem_net::crypto_provider());
     let mut tls = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .with_root_certificates(roots)

@@ -125,8 +125,8 @@ impl RandomDriver<'_> {
 }
 
 /// The members that an incremental resync can restore. A disk that has lost writes may be older
-/// than the primary's change log, and then needs a full copy (rule 5). A member outside the
-/// target may be about to delete its replica (rule 19).
+/// than the primary's change log, and then needs a full copy (rule 5). A member outside a
+/// complete target may be about to delete its replica (rule 19).
 fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<ServerId> {
     let has_lost_writes = |member: Member| {
         let disk = world.servers.get(&member.server).and_then(|it| it.server_disk.as_ref());
@@ -135,7 +135,9 @@ fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<Ser
     let with_data = world.members_with_data(set, configuration);
     let intact = configuration.members().filter(|&it| !has_lost_writes(it));
     let target = world.meta.disk.set(set).map(|row| &row.target[..]).unwrap_or_default();
-    intact.map(|it| it.server).filter(|it| with_data.contains(it) && target.contains(it)).collect()
+    let is_needed =
+        |it: &ServerId| target.contains(it) || target.len() < world.settings.copies.into();
+    intact.map(|it| it.server).filter(|it| with_data.contains(it) && is_needed(it)).collect()
 }
 
 /// The repair of a disaster needs an administrator and every server.
