@@ -533,7 +533,8 @@ impl World {
                 Milestone::at("promoted", &[server(primary.server)])
             }
             MetaEvent::Removed { member, .. } => Milestone::at("removed", &[server(member.server)]),
-            MetaEvent::SurplusRemoved { member, .. } => {
+            MetaEvent::SurplusRemoved { set, member, .. } => {
+                self.truth.surplus_removals.insert((set, member.server));
                 Milestone::at("let go", &[server(member.server)])
             }
             MetaEvent::Added { member, .. } => Milestone::at("added", &[server(member.server)]),

@@ -66,6 +66,7 @@ impl RandomDriver<'_> {
         self.wait(self.options.heal_max, disaster_in_progress);
         self.impose_lasting_faults(&mut Rng::new(seed ^ u64::from_be_bytes(*b"for good")));
         let deadline = self.world.now() + BOUND;
+        self.world.truth.surplus_removals.clear();
         let configurations = self.world.truth.configurations.iter();
         let holders = configurations.map(|(&set, it)| (set, holders(&self.world, set, it)));
         let holders = holders.collect();
@@ -125,8 +126,7 @@ impl RandomDriver<'_> {
 }
 
 /// The members that an incremental resync can restore. A disk that has lost writes may be older
-/// than the primary's change log, and then needs a full copy (rule 5). A member outside a
-/// complete target may be about to delete its replica (rule 19).
+/// than the primary's change log, and then needs a full copy (rule 5).
 fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<ServerId> {
     let has_lost_writes = |member: Member| {
         let disk = world.servers.get(&member.server).and_then(|it| it.server_disk.as_ref());
@@ -134,10 +134,7 @@ fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<Ser
     };
     let with_data = world.members_with_data(set, configuration);
     let intact = configuration.members().filter(|&it| !has_lost_writes(it));
-    let target = world.meta.disk.set(set).map(|row| &row.target[..]).unwrap_or_default();
-    let is_needed =
-        |it: &ServerId| target.contains(it) || target.len() < world.settings.copies.into();
-    intact.map(|it| it.server).filter(|it| with_data.contains(it) && is_needed(it)).collect()
+    intact.map(|it| it.server).filter(|it| with_data.contains(it)).collect()
 }
 
 /// The repair of a disaster needs an administrator and every server.
@@ -153,7 +150,10 @@ impl Observations {
             // missed. That member then needs a full copy, and the space for it (rule 80).
             let knows_changes =
                 self.members[&set].contains(&world.truth.configurations[&set].primary);
-            (set, liveness::prospect(world, set, if knows_changes { holders } else { &[] }))
+            // A server deletes a replica that was removed as surplus (rule 19).
+            let is_kept = |&it: &ServerId| !world.truth.surplus_removals.contains(&(set, it));
+            let holders = Vec::from_iter(holders.iter().copied().filter(is_kept));
+            (set, liveness::prospect(world, set, if knows_changes { &holders } else { &[] }))
         })
     }
 
