@@ -121,6 +121,22 @@ fn a_later_segment_goes_before_a_write_that_waits_for_an_earlier_one() {
 }
 
 #[test]
+fn a_prepare_that_may_not_wait_conflicts_when_a_later_segment_passes_it() {
+    let mut node = node();
+    let id = node.begin();
+    node.call(stage(id, 0, 0, appends(0..1)));
+    let mut prepare = || {
+        let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+        in_role(appends(1..2), role)
+    };
+    // The first prepare holds the latch while the store reads, and the others wait for it.
+    let commands = [prepare(), prepare(), stage(id, 1, 0, appends(1..2))];
+    let [_, passed, segment] = node.send_during_read(commands);
+    assert_eq!(node.reply(passed).map(outcome), Some(Outcome::LockConflict));
+    assert_eq!(node.reply(segment), None);
+}
+
+#[test]
 fn a_later_segment_does_not_wait_for_an_expiry_that_is_behind_its_own_locks() {
     let mut node = node();
     let id = node.begin();

@@ -196,15 +196,10 @@ fn an_abort_cancels_a_prepare_that_is_reading_its_keys() {
 #[test]
 fn a_prepare_that_may_not_wait_conflicts_when_a_latch_becomes_a_lock() {
     let (mut node, a) = (Node::new(), key(0, 0));
-    let mut effects = Vec::new();
-    for _ in 0..2 {
+    let prepares = [(); 2].map(|()| {
         let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-        let request = node.request(in_role(batch([update(&a, Action::Append, "x")]), role));
-        node.worker.handle(node.now, request, &mut effects);
-    }
-    let second = Sent(node.requests);
-    let [read] = <[WorkerEffect; 1]>::try_from(effects).expect("the second waits for the latch");
-    let done = node.perform(read).expect("the store reads");
-    node.input(done);
+        in_role(batch([update(&a, Action::Append, "x")]), role)
+    });
+    let [_, second] = node.send_during_read(prepares);
     assert_eq!(node.reply(second).map(outcome), Some(Outcome::LockConflict));
 }

@@ -209,6 +209,20 @@ impl Node {
         }
     }
 
+    /// Sends all commands before the store has completed the read of the first one.
+    pub fn send_during_read<const N: usize>(&mut self, commands: [Command; N]) -> [Sent; N] {
+        let mut effects = Vec::new();
+        let sent = commands.map(|command| {
+            let request = self.request(command);
+            self.worker.handle(self.now, request, &mut effects);
+            Sent(self.requests)
+        });
+        let [read] = <[WorkerEffect; 1]>::try_from(effects).expect("the others wait for the latch");
+        let done = self.perform(read).expect("the store reads");
+        self.input(done);
+        sent
+    }
+
     fn request(&mut self, command: Command) -> WorkerInput {
         self.requests += 1;
         let (session, number) = (SessionId(self.requests.into()), RequestNumber(1));

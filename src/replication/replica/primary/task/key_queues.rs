@@ -128,6 +128,14 @@ impl KeyQueues {
         let ticket = self.next_ticket(&task);
         for TaskRow { key, access, .. } in task.rows.as_slice() {
             let queue = self.queues.entry(key.clone()).or_default();
+            if ticket == FIRST_TICKET {
+                // A prepare that may only wait for a latch now has an earlier waiter, and must end.
+                let passed = queue
+                    .all
+                    .iter()
+                    .filter(|it| self.tasks.get(it).is_some_and(|task| !task.job.may_wait()));
+                self.woken.extend(passed);
+            }
             queue.all.insert(ticket);
             if access.is_exclusive {
                 queue.exclusive.insert(ticket);
