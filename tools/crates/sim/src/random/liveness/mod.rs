@@ -177,7 +177,9 @@ impl Observations {
             Some(state) if prospect >= Prospect::Readable && !is_served(Access::Read) => {
                 Some(format!("it serves no reads: {state}"))
             }
-            Some(state) => self.check_obstacle(world, set).err().map(|it| format!("{it}: {state}")),
+            Some(state) => {
+                self.check_obstacle(world, set, prospect).err().map(|it| format!("{it}: {state}"))
+            }
             None if !is_served(Access::Read) => Some("it serves no reads".to_owned()),
             None if prospect == Prospect::Writable && !is_served(Access::Write) => {
                 Some("it accepts no writes".to_owned())
@@ -186,11 +188,17 @@ impl Observations {
         }
     }
 
-    fn check_obstacle(&self, world: &World, set: KeySet) -> Result<(), String> {
+    fn check_obstacle(&self, world: &World, set: KeySet, prospect: Prospect) -> Result<(), String> {
         let Some(ClusterAnswer::Overview(overview)) = world.meta.answers.get(&self.status_request)
         else {
             return Err("there is no status".to_owned());
         };
-        liveness::check_obstacle(world.lasting_faults(), &overview.obstacles, set)
+        let mut faults = world.lasting_faults().to_vec();
+        if prospect == Prospect::Unreachable {
+            // A process without its predecessor's data is not admitted yet, and so is down.
+            let waiting = world.servers.values().filter(|server| server.member().is_none());
+            faults.extend(waiting.map(|server| LastingFault::DeadServer(server.id)));
+        }
+        liveness::check_obstacle(&faults, &overview.obstacles, set)
     }
 }
