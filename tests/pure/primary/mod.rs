@@ -217,8 +217,8 @@ impl Node {
             self.worker.handle(self.now, request, &mut effects);
             Sent(self.requests)
         });
-        let [read] = <[WorkerEffect; 1]>::try_from(effects).expect("the others wait for the latch");
-        let done = self.perform(read).expect("the store reads");
+        let inputs = Vec::from_iter(effects.into_iter().filter_map(|it| self.perform(it)));
+        let [done] = <[WorkerInput; 1]>::try_from(inputs).expect("only the first one reads");
         self.input(done);
         sent
     }
