@@ -91,9 +91,14 @@ pub fn run(context: &NamespacesContext) -> Result<()> {
     }
     all.append(&mut lock(&context.revoked.added));
     for password in &mut all {
-        context.insist(&format!("the refusal of {}", password.describe()), || {
-            password.present(context, &client)?;
+        let refusal = context.insist(&format!("the refusal of {}", password.describe()), || {
+            // A client without sessions keeps its view, which may omit a server that has returned.
+            password.present(context, &context.app.cluster.connect(Node::Observer)?)?;
             Ok(password.is_refused().then_some(()))
+        });
+        refusal.with_context(|| {
+            let RevokedPassword { is_refused_by_servers, refused_by, .. } = password;
+            format!("refused by all servers: {is_refused_by_servers}; sidecars: {refused_by:?}")
         })?;
     }
     Ok(())
