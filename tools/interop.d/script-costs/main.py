@@ -1,6 +1,7 @@
 """Counts the exchanges of a BullMQ job with its executor, and the system calls of a script's command."""
 
 import argparse
+import platform
 import re
 import shutil
 import subprocess
@@ -24,7 +25,11 @@ SCRIPTS, COMMANDS, SYSTEM_CALLS_MAX = 20, 30, 6
 ATTEMPTS = 5
 # Each command names the key of the next one, so none can be sent or answered in advance.
 CHAIN = b"local key = KEYS[1] for _ = 1, ARGV[1] do key = redis.call('get', key) end return key"
-PERF = ["perf", "stat", "-x,", "-e", "raw_syscalls:sys_enter"]
+# A worker sets its CPU affinity in each time slice of a script, not for each command. So the number
+# of these calls shows only the speed of the machine and of the build.
+AFFINITY_CALLS = {"x86_64": (203, 204), "aarch64": (122, 123)}.get(platform.machine(), ())
+FILTER = " && ".join(f"id != {number}" for number in AFFINITY_CALLS) or "id >= 0"
+PERF = ["perf", "stat", "-x,", "-e", "raw_syscalls:sys_enter", "--filter", FILTER]
 
 
 def counter(name: str) -> float:
