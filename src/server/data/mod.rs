@@ -1,7 +1,8 @@
 //! `--role server`: one thread for each worker, with its own port, state machine and engine.
 //!
 //! ```text
-//!   main thread: state directory, signals, exit
+//!   main thread: registration, signals, exit
+//!   state-writer: the small files of the state directory
 //!   worker 0 ... worker n: runtime, endpoint, DriverHandle<Worker, WorkerRuntime>
 //! ```
 //!
@@ -35,6 +36,7 @@ mod sizes;
 mod slow_log;
 pub(crate) mod space;
 mod space_budget;
+mod state_writer;
 pub mod storage;
 mod thread;
 mod transaction_stats;
@@ -47,7 +49,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use tandem_config::ClusterConfig;
 use tandem_net as net;
-use tandem_os::clock;
 use tandem_protocol::majority::VotersVersion;
 use tandem_protocol::message::{RegistrationRefusal, StoredKeySetReport};
 use tandem_protocol::placement;
@@ -65,6 +66,7 @@ pub(crate) use self::context::check_restart;
 use self::inheritance::{Inheritance, WorkerData};
 use self::redundancy::RedundancyMonitor;
 pub use self::runtime::ANSWERS_BYTES_MAX;
+use self::state_writer::{StateFiles, StateWrite, StateWriter};
 use crate::older_cluster::older_cluster_message;
 use crate::process::notify::Watchdog;
 use crate::process::{
@@ -134,6 +136,7 @@ pub(super) enum WorkerReport {
         worker: WorkerId,
         error: anyhow::Error,
     },
+    StateWriteFailed(StateDirError),
 }
 
 /// Runs one server until it may exit. After a signal, the handover starts once it is safe, or after
@@ -145,13 +148,15 @@ pub fn run(config: &ClusterConfig, id: ServerId, stop_wait: Duration) -> Result<
     open_files::raise();
     process::record_executable();
     let (reports, mut inbox) = mpsc::unbounded_channel();
-    let mut main = MainThread::start(config, id, std::process::id(), &reports, |index, thread| {
+    let start = |index, thread: thread::WorkerThread| {
         let builder = std::thread::Builder::new().name(format!("worker-{index}"));
         builder.spawn(move || thread.run()).context("cannot start a worker thread")?;
         Ok(())
-    })?;
+    };
+    let process = std::process::id();
+    let mut main = MainThread::start(config, id, process, &reports, start, StateWriter::spawn)?;
     watch_signals(reports, main.watchdog.clone(), main.redundancy.clone(), stop_wait)?;
-    tracing::info!(server = id.0, process = std::process::id(), "server starts");
+    tracing::info!(server = id.0, process, "server starts");
     while let Some(report) = inbox.blocking_recv() {
         if main.on_report(report)? {
             if !main.is_restarting || main.redundancy.is_stop_pending() {
@@ -179,10 +184,12 @@ pub async fn run_here(
     mut stop: mpsc::UnboundedReceiver<()>,
 ) -> Result<()> {
     let (reports, mut inbox) = mpsc::unbounded_channel();
-    let mut main = MainThread::start(config, id, process, &reports, |_, thread| {
+    let start = |_, thread: thread::WorkerThread| {
         tokio::task::spawn_local(thread.run_here());
         Ok(())
-    })?;
+    };
+    let writer = |files| Ok(StateWriter::Inline(files));
+    let mut main = MainThread::start(config, id, process, &reports, start, writer)?;
     loop {
         let report = tokio::select! {
             biased;
@@ -198,9 +205,9 @@ pub async fn run_here(
 /// The state of the main thread.
 struct MainThread {
     id: ServerId,
-    state: StateDir,
-    /// The generation of the server's disk.
-    generation: DiskGeneration,
+    /// The main thread writes to it only when the process registers.
+    state: Arc<StateDir>,
+    writer: StateWriter,
     workers: WorkerChannels,
     /// The data of the workers that have reported it.
     found: BTreeMap<WorkerId, WorkerData>,
@@ -227,6 +234,7 @@ impl MainThread {
         process: u32,
         reports: &WorkerReportSender,
         start: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
+        start_writer: impl FnOnce(StateFiles) -> Result<StateWriter>,
     ) -> Result<MainThread> {
         let Some(server) = config.server(id) else {
             let known: Vec<String> =
@@ -238,10 +246,16 @@ impl MainThread {
                 known.join(", ")
             );
         };
-        let state = context::lock(server)?;
+        let state = Arc::new(context::lock(server)?);
         let context = Arc::new(ServerContext::new(config, server, &state, process)?);
         let generation = context.disk.map_or(DiskGeneration(0), |disk| disk.generation);
         let workers = WorkerChannels::start(&context, reports, start)?;
+        let writer = start_writer(StateFiles {
+            state: state.clone(),
+            generation,
+            commands: workers.commands.clone(),
+            reports: reports.clone(),
+        })?;
         let found = BTreeMap::new();
         let waiting = server.workers.len();
         if let Some(address) = context.metrics_address {
@@ -255,7 +269,7 @@ impl MainThread {
         Ok(MainThread {
             id,
             state,
-            generation,
+            writer,
             workers,
             found,
             inheritance: Inheritance::default(),
@@ -283,7 +297,7 @@ impl MainThread {
             }
             WorkerReport::Registered { member, cluster, view, clock } => {
                 self.state.remember_format_1()?;
-                self.store_cluster(cluster, Epoch(0))?;
+                self.state.store_cluster(known_cluster(cluster, Epoch(0)))?;
                 let memory = self.inheritance.oldest.unwrap_or(member.incarnation);
                 self.state.store_identity(StoredIdentity { member, memory })?;
                 tracing::info!(%member, %cluster, "registered");
@@ -297,7 +311,9 @@ impl MainThread {
                     clock,
                 });
             }
-            WorkerReport::KnowsEpoch { cluster, epoch } => self.store_cluster(cluster, epoch)?,
+            WorkerReport::KnowsEpoch { cluster, epoch } => {
+                self.writer.submit(StateWrite::Cluster(known_cluster(cluster, epoch)))
+            }
             WorkerReport::MayExit { worker } => {
                 tracing::info!(worker = worker.0, "worker stopped serving");
                 // Workers that are still waiting for an identity serve nothing either.
@@ -309,24 +325,22 @@ impl MainThread {
                 self.grant_final_age_if_due();
             }
             WorkerReport::DiskGenerationRequested { worker, .. } => {
-                self.advance_disk_generation(worker)
+                self.writer.submit(StateWrite::Generation(worker));
             }
             WorkerReport::StopDelayed { sets } => tracing::warn!(
                 sets = sets.len(),
-                "shutdown delayed: no other replica can take over these key sets; a second signal \
-                 forces an immediate exit and may lose their data"
+                "shutdown delayed: no other replica has taken over these key sets yet, and `tandem \
+                 status` shows their copies; a second signal forces an immediate exit and may lose \
+                 their data"
             ),
-            WorkerReport::Settings(current) => settings::store(&self.state, &current),
+            WorkerReport::Settings(current) => self.writer.submit(StateWrite::Settings(current)),
             WorkerReport::OlderCluster(format) => {
                 bail!(older_cluster_message("server", "the metaserver", format))
             }
-            WorkerReport::Voters(version) => {
-                if let Err(error) = self.state.store_voters(version) {
-                    tracing::warn!("cannot store the version of the metaservers' voters: {error}");
-                }
+            WorkerReport::Voters(version) => self.writer.submit(StateWrite::Voters(version)),
+            WorkerReport::CheckStateFiles { repaired } => {
+                self.writer.submit(StateWrite::Repair(repaired))
             }
-            // The receiver is gone if its worker has stopped.
-            WorkerReport::CheckStateFiles { repaired } => drop(repaired.send(self.state.verify())),
             WorkerReport::Deposed { reason } => bail!(refusal_message(reason)),
             // The handover is already in progress, and the restart is cancelled.
             WorkerReport::StopRequested if self.is_restarting => {
@@ -359,44 +373,16 @@ impl MainThread {
             WorkerReport::Failed { worker, error } => {
                 return Err(error.context(format!("worker {} of server {}", worker.0, self.id.0)));
             }
+            WorkerReport::StateWriteFailed(error) => return Err(error.into()),
         }
         Ok(self.waiting == 0)
-    }
-
-    /// A server is admitted only at the latest format. Its line in the file makes the versions
-    /// before 0.2.0 refuse the directory (rule 35).
-    fn store_cluster(&self, cluster: ClusterId, highest_epoch: Epoch) -> Result<(), StateDirError> {
-        let format = FormatVersion::LATEST;
-        self.state.store_cluster(KnownCluster { cluster, highest_epoch, format })
     }
 
     /// Gives worker 0 its final generation if all other workers have exited.
     fn grant_final_age_if_due(&mut self) {
         if self.wants_final_disk_generation && self.waiting == 1 {
             self.wants_final_disk_generation = false;
-            self.advance_disk_generation(WorkerId(0));
-        }
-    }
-
-    /// Advances the disk's generation. After a failure the server continues with the old
-    /// generation, which makes a rollback of this disk harder to detect.
-    fn advance_disk_generation(&mut self, worker: WorkerId) {
-        let next = DiskGeneration(self.generation.0 + 1);
-        match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
-            Ok(()) => self.generation = next,
-            Err(error) => tracing::warn!(
-                "cannot write to the state directory: {error}; the server continues, but a \
-                 rollback of this directory may go undetected. Check its space and permissions"
-            ),
-        }
-        let synced = |asked| thread::WorkerCommand::DiskGenerationSynced {
-            generation: self.generation,
-            asked,
-        };
-        self.workers.send(worker, synced(true));
-        // Worker 0 reports the generation to the metaserver.
-        if worker != WorkerId(0) {
-            self.workers.send(WorkerId(0), synced(false));
+            self.writer.submit(StateWrite::Generation(WorkerId(0)));
         }
     }
 
@@ -421,6 +407,12 @@ impl MainThread {
         self.workers.register(self.inheritance.clone(), stored);
         Ok(())
     }
+}
+
+/// A server is admitted only at the latest format. Its line in the file makes the versions before
+/// 0.2.0 refuse the directory (rule 35).
+fn known_cluster(cluster: ClusterId, highest_epoch: Epoch) -> KnownCluster {
+    KnownCluster { cluster, highest_epoch, format: FormatVersion::LATEST }
 }
 
 /// The error message for a server that the metaserver refuses.
@@ -524,13 +516,6 @@ impl WorkerChannels {
             let _ = command.send(thread::WorkerCommand::Stop);
         }
     }
-
-    fn send(&self, worker: WorkerId, command: thread::WorkerCommand) {
-        if let Some(commands) = self.commands.get(usize::from(worker.0)) {
-            // If the worker has failed, it has already reported the error.
-            let _ = commands.send(command);
-        }
-    }
 }
 
 /// Reports SIGTERM and SIGINT to the main thread, and reads the certificates again on SIGHUP. Also
@@ -599,10 +584,17 @@ mod tests {
         let mut workers = WorkerChannels::default();
         let (command, mut commands) = mpsc::unbounded_channel();
         workers.commands.push(command);
+        let state = Arc::new(StateDir::lock(directory.path()).expect("no process has it"));
+        let writer = StateWriter::Inline(StateFiles {
+            state: state.clone(),
+            generation: DiskGeneration(5),
+            commands: workers.commands.clone(),
+            reports: mpsc::unbounded_channel().0,
+        });
         let mut main = MainThread {
             id: ServerId(1),
-            state: StateDir::lock(directory.path()).expect("no process has it"),
-            generation: DiskGeneration(5),
+            state,
+            writer,
             workers,
             found: BTreeMap::new(),
             inheritance: Inheritance::default(),

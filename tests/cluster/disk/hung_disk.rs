@@ -1,6 +1,7 @@
 //! A disk whose syncs do not return.
 //!
-//! Goal: no command counts on its replicas, each names the disk, and a drain replaces them.
+//! Goal: no command counts on its replicas, each names the disk, and a drain or a signal replaces
+//! them.
 //! Method: a preloaded library blocks the syncs of server 1, and a single write causes one.
 
 use std::fs;
@@ -8,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem_local::{ADMIN, ClusterSpec};
+use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
@@ -80,4 +81,18 @@ fn a_cluster_is_not_ready_until_the_disk_of_a_replica_responds() {
     until_disk_is_named(&cluster, &["wait", "--ready", "--exit-code"]).assert_code(6);
     fs::remove_file(marker).expect("it exists");
     cluster.run(ADMIN, &["wait", "--ready"]).assert_code(0);
+}
+
+#[test]
+fn a_server_whose_disk_hangs_hands_over_and_exits_on_a_signal() {
+    let (mut cluster, client, _marker) = start_and_hang(&unspawned(3, 8, &[]));
+    until_reported(&cluster);
+    cluster.terminate(Role::Server(HUNG), RECOVERY_TIMEOUT).expect("the server exits");
+    assert!(cluster.until_exited(Role::Server(HUNG)).success());
+    // Without an unfinished write, this test would show nothing.
+    cluster.until_logged("server-1", &["a write to the state directory has not finished"]);
+    for set in 0..8 {
+        let key = keys_in_set("key", set, 8).next().expect("an endless sequence");
+        block_on(client.session().put(key, "later")).expect("the key set has another primary");
+    }
 }
