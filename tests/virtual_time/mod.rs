@@ -18,6 +18,7 @@ mod random;
 mod reconnect_storm;
 mod traces;
 mod transactions;
+mod upload;
 mod wait;
 mod world;
 

@@ -17,12 +17,14 @@ use tandem_client::engine::BatchOutcome;
 use tandem_os::clock;
 use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{Operation, OperationReply};
+use tandem_protocol::keyspace::shown_name;
 use tandem_protocol::message::{
     Action, Batch, Command, Condition, Only, Reply, Step, StepResult, Ttl, Update, When,
 };
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 
+use super::download::{Downloaded, download};
 use super::local::CollectionView;
 use crate::{BackupError, BackupErrorKind};
 
@@ -139,7 +141,7 @@ impl CollectionUpload<'_> {
     }
 
     /// Writes the chunks from `cursor` on. `revision` is that of the last acknowledged write.
-    /// Returns false if the key no longer has that revision.
+    /// Returns false if another client has changed the entries.
     async fn append(
         &self,
         mut cursor: Option<RawCursor>,
@@ -150,12 +152,47 @@ impl CollectionUpload<'_> {
             let (chunk, next) = self.chunk(from)?;
             self.wait(from, &chunk, &mut deadlines)?;
             let steps = vec![self.append_step(chunk, deadlines.as_ref())?];
-            let Some(written) = self.write(Only::Revision(*revision), steps).await? else {
-                return Ok(false);
-            };
+            let mut written = self.write(Only::Revision(*revision), steps.clone()).await?;
+            // A large write does not learn its revision if a failover follows its commit (rule 61).
+            if written.is_none()
+                && let Some(current) = self.revision_if_intact(from, deadlines.as_ref()).await?
+            {
+                *revision = current;
+                written = self.write(Only::Revision(current), steps).await?;
+            }
+            let Some(written) = written else { return Ok(false) };
             (*revision, cursor) = (written, next);
         }
         Ok(true)
+    }
+
+    /// The key's revision, if the key has exactly the entries that were written before `end`.
+    async fn revision_if_intact(
+        &self,
+        end: RawCursor,
+        deadlines: Option<&DeadlineChunks>,
+    ) -> Result<Option<Revision>, BackupError> {
+        let Downloaded::Collection(stored, version) = download(self.session, self.key).await?
+        else {
+            return Ok(None);
+        };
+        let Some(stored) = stored.view().filter(|it| it.kind == self.collection.kind) else {
+            return Ok(None);
+        };
+        // The boundaries of chunks depend only on the entries.
+        let mut from = RawCursor::default();
+        loop {
+            let (written, next) = self.chunk(from)?;
+            let written = self.with_delayed_deadlines(written, deadlines)?;
+            let Ok((found, found_next)) = stored.chunk(from) else { return Ok(None) };
+            if found.entries != written.entries {
+                return Ok(None);
+            }
+            match next.filter(|&next| next != end) {
+                Some(next) => from = next,
+                None => return Ok(found_next.is_none().then_some(version.revision)),
+            }
+        }
     }
 
     fn deadline_chunks(&self) -> Result<Option<DeadlineChunks>, BackupError> {
@@ -199,13 +236,21 @@ impl CollectionUpload<'_> {
         chunk: RawChunk,
         deadlines: Option<&DeadlineChunks>,
     ) -> Result<Step, BackupError> {
-        let chunk = match deadlines.and_then(|it| it.delay_ms) {
-            None | Some(0) => chunk,
+        let chunk = self.with_delayed_deadlines(chunk, deadlines)?;
+        Ok(Step::collection(self.key.clone(), &Operation::Raw(RawOperation::Append(chunk))))
+    }
+
+    fn with_delayed_deadlines(
+        &self,
+        chunk: RawChunk,
+        deadlines: Option<&DeadlineChunks>,
+    ) -> Result<RawChunk, BackupError> {
+        match deadlines.and_then(|it| it.delay_ms) {
+            None | Some(0) => Ok(chunk),
             Some(delay_ms) => chunk
                 .delay_field_deadlines(delay_ms)
-                .ok_or_else(|| self.refused("a field has an invalid expiry time"))?,
-        };
-        Ok(Step::collection(self.key.clone(), &Operation::Raw(RawOperation::Append(chunk))))
+                .ok_or_else(|| self.refused("a field has an invalid expiry time")),
+        }
     }
 
     /// Applies all steps or none. Returns the new revision of the key, or `None` if `only` does not
@@ -244,7 +289,7 @@ impl CollectionUpload<'_> {
     }
 
     fn name(&self) -> String {
-        format!("the {} {}", self.collection.kind, text::in_quotes(self.key))
+        format!("the {} {}", self.collection.kind, text::in_quotes(shown_name(self.key)))
     }
 
     fn with_state(&self, failure: BackupError, state: &str) -> UploadError {
