@@ -78,7 +78,10 @@ impl ClientTask for Args {
             if left == Span::ZERO {
                 break;
             }
-            match metaserver::status(context, left.into()) {
+            // A poll that the deadline cuts short would blame a metaserver that is running.
+            let timeout =
+                if has_responded { EXPLANATION_TIMEOUT.max(left.into()) } else { left.into() };
+            match metaserver::status(context, timeout) {
                 Ok(status)
                     if self.reachable
                         && status::is_ready(&status)
@@ -122,6 +125,7 @@ impl ClientTask for Args {
                 }
                 if !status::is_ready(&overview.status) {
                     reason = status::summary(&overview) + shortages::section(&overview).trim_end();
+                    reason.extend(explain_hung_member(&overview).map(|disk| format!("\n{disk}")));
                 }
             }
             Some(Err(failure)) => reason += &format!("\nthe cause is unknown: {}", failure.message),

@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use tandem_protocol::message::{CausesReport, PlannedWork};
+use tandem_protocol::records::PlannedCause;
 
 pub fn table(report: &CausesReport) -> String {
     let mut text = String::new();
@@ -18,7 +19,9 @@ pub fn table(report: &CausesReport) -> String {
         text.push_str("\nplanned work  server  replicas  state\n");
     }
     for PlannedWork { cause, server, replicas, is_done } in &report.planned {
-        let (cause, server) = (cause.name(), server.to_string());
+        // Any other cause names the server that receives the replicas.
+        let direction = if *cause == PlannedCause::Stop { "" } else { "to " };
+        let (cause, server) = (cause.name(), format!("{direction}{server}"));
         let state = if *is_done { "done" } else { "in progress" };
         let _ = writeln!(text, "{cause:<12}  {server:<6}  {replicas:>8}  {state}");
     }

@@ -5,7 +5,7 @@
 //! Method: a cluster under load scales in by one server, and `admin rebalance` refills that server.
 
 use serde_json::Value;
-use tandem_local::{ClusterSpec, Load};
+use tandem_local::{ADMIN, ClusterSpec, Load};
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, wait};
 
@@ -28,6 +28,8 @@ fn a_server_becomes_a_spare_and_is_refilled_by_rebalance() {
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_third(&cluster, |it| it["load"].as_u64() > Some(0));
+    let possible = cluster.run(ADMIN, &["admin", "drain", "3", "--dry-run"]);
+    assert!(possible.is_success() && possible.stderr.is_empty(), "{}", possible.stderr);
     let before = cluster.config_text();
     let is_empty = |it: &Value| it["primary_of"] == 0 && it["secondary_of"] == 0;
 

@@ -1,5 +1,6 @@
 //! Shared by the commands that move replicas: dry runs, waiting for the moves, and membership.
 
+use std::collections::BTreeMap;
 use std::thread;
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, LongCommand, Membership, Move,
     MoveCommand,
 };
+use tandem_protocol::status::SetStatus;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::ServerId;
-use tandem_server::Exit;
+use tandem_protocol::types::{Configuration, ServerId};
+use tandem_server::status::is_moving;
+use tandem_server::{Exit, print_stderr};
 
 use crate::command::{ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
@@ -21,7 +24,7 @@ use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::values;
-use crate::status::shortages;
+use crate::status::{self, shortages};
 
 /// The default timeout of a command that waits while data is copied.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -39,14 +42,56 @@ pub fn profile(waits: bool) -> TaskProfile {
 
 /// Prints the moves that `command` would cause.
 pub fn dry_run(context: &CommandContext, command: MoveCommand) -> Result<Exit, CommandError> {
-    print_plan(context, ClusterRequest::Elastic(ElasticRequest::Plan(command)))
+    let moves = plan(context, ClusterRequest::Elastic(ElasticRequest::Plan(command)))?;
+    if let MoveCommand::Drain { server, drained: true }
+    | MoveCommand::Membership(server, Membership::Removed | Membership::Forbidden) = command
+    {
+        warn_of_remaining_replicas(context, server, &moves)?;
+    }
+    print_moves(context, &moves)
+}
+
+/// Warns if `moves` would not empty `server`, because the real command would then wait.
+fn warn_of_remaining_replicas(
+    context: &CommandContext,
+    server: ServerId,
+    moves: &[Move],
+) -> Result<(), CommandError> {
+    let overview = block_on(status::fetch(context, context.timeout))?;
+    let planned: BTreeMap<_, _> = moves.iter().map(|it| (it.set, &it.to)).collect();
+    let remains = |set: &&SetStatus| match planned.get(&set.set) {
+        Some(target) => target.contains(&server),
+        // The status has no targets, and a running move may already vacate the server.
+        None => {
+            let mut members = set.configuration.iter().flat_map(Configuration::members);
+            members.any(|it| it.server == server) && !is_moving(&overview, set)
+        }
+    };
+    let remaining = overview.status.sets.iter().filter(remains).count();
+    if remaining > 0 {
+        print_stderr(format_args!(
+            "tandem: warning: {} would stay on server {}, because no other running server can take \
+             over; start or add a server, undrain one, or free space",
+            counted(remaining, "key set"),
+            server.0
+        ));
+    }
+    Ok(())
 }
 
 /// Prints the moves with which the metaserver answers `request`.
 pub fn print_plan(context: &CommandContext, request: ClusterRequest) -> Result<Exit, CommandError> {
-    let ClusterAnswer::Plan(moves) = metaserver::request(context, request, context.timeout)? else {
-        return metaserver::unexpected_response();
-    };
+    print_moves(context, &plan(context, request)?)
+}
+
+fn plan(context: &CommandContext, request: ClusterRequest) -> Result<Vec<Move>, CommandError> {
+    match metaserver::request(context, request, context.timeout)? {
+        ClusterAnswer::Plan(moves) => Ok(moves),
+        _ => metaserver::unexpected_response(),
+    }
+}
+
+fn print_moves(context: &CommandContext, moves: &[Move]) -> Result<Exit, CommandError> {
     let ids = |servers: &[ServerId]| servers.iter().map(|it| it.0).collect::<Vec<_>>();
     let new = |it: &Move| it.to.iter().filter(|server| !it.from.contains(server)).count();
     let replicas: usize = moves.iter().map(new).sum();
@@ -57,7 +102,7 @@ pub fn print_plan(context: &CommandContext, request: ClusterRequest) -> Result<E
         output::json(&json!({ "dry_run": true, "copies": replicas, "moves": moves }))?;
         return Ok(Exit::Success);
     }
-    for Move { set, from, to } in &moves {
+    for Move { set, from, to } in moves {
         output::line(format_args!("key set {}: servers {:?} -> {:?}", set.0, ids(from), ids(to)))?;
     }
     let key_sets = counted(moves.len(), "key set");
