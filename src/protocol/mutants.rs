@@ -479,6 +479,14 @@ mutants! {
         "a primary whose disk hangs keeps its role while it has no write to log";
     StalledResyncDelaysStop "stalled-resync-delays-stop"
         "a stopping server waits forever for a learner that stores nothing";
+    IdleResyncEndsStop "idle-resync-ends-stop"
+        "a stopping server exits between two attempts of a resync, before its second choice";
+    QueuedChunkTimesOut "queued-chunk-times-out"
+        "a resync starts over while its chunk waits behind those of other key sets";
+    FullServerJoinsAll "full-server-joins-all"
+        "a server joins the key sets that are on all servers before it has reported its space";
+    FilledSubstituteRetried "filled-substitute-retried"
+        "a stopping server copies again to a receiver that its copy has filled";
     AbandonedCopyKept "abandoned-copy-kept"
         "a learner keeps the data of a copy that the metaserver has cancelled";
     ProposedCopyDropped "proposed-copy-dropped"

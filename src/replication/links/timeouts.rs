@@ -19,6 +19,8 @@ const DELAY_FACTOR: u64 = 2;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct PeerTimeouts {
     round_trips: BTreeMap<ServerId, LagEstimator>,
+    /// When each server last acknowledged a chunk of any resync.
+    last_chunks: BTreeMap<ServerId, Time>,
     stalls: LagEstimator,
     last_input: Time,
 }
@@ -32,6 +34,7 @@ impl PeerTimeouts {
     pub fn new(now: Time) -> PeerTimeouts {
         PeerTimeouts {
             round_trips: BTreeMap::new(),
+            last_chunks: BTreeMap::new(),
             stalls: LagEstimator::default(),
             last_input: now,
         }
@@ -43,6 +46,14 @@ impl PeerTimeouts {
         if is_significant(round_trip, timing) {
             self.round_trips.entry(server).or_default().record(now, round_trip);
         }
+    }
+
+    pub fn on_chunk_stored(&mut self, now: Time, server: ServerId) {
+        self.last_chunks.insert(server, now);
+    }
+
+    pub fn last_chunk(&self, server: ServerId) -> Option<Time> {
+        self.last_chunks.get(&server).copied()
     }
 
     /// Records that the worker handles an input. A long gap since the last input is a stall.

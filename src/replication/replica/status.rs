@@ -262,8 +262,15 @@ impl Replica {
         self.role.as_primary().into_iter().flat_map(move |it| it.leases_older_than(now, age))
     }
 
-    pub(crate) fn resyncing_learners(&self) -> impl Iterator<Item = (Member, Option<Time>)> {
-        self.role.as_primary().into_iter().flat_map(Primary::resyncing_learners)
+    /// The learners of a primary, and when each last stored a chunk of its current attempt.
+    pub(crate) fn resyncing_learners(
+        &self,
+        includes_idle: bool,
+    ) -> impl Iterator<Item = (Member, Option<Time>)> {
+        let resyncs = self.role.as_primary().into_iter().flat_map(Primary::resyncs);
+        resyncs
+            .filter(move |(_, resync)| includes_idle || resync.is_started())
+            .map(|(learner, resync)| (learner, resync.last_stored()))
     }
 
     /// The status of the write that was acknowledged at position `write`. This is a read, so the

@@ -195,7 +195,7 @@ impl GracefulLeaveProgress {
             self.last_request = Some(now);
             effects.push(WorkerEffect::SendMeta { message: ToMeta::Leaving });
         }
-        let has_successor = self.track_resyncs(now, timing, replicas);
+        let has_successor = self.track_resyncs(now, timing, replicas, meta);
         let memberships = replicas.iter().filter(|it| it.is_member()).count();
         if memberships < self.memberships || has_successor {
             self.memberships = self.memberships.min(memberships);
@@ -206,10 +206,19 @@ impl GracefulLeaveProgress {
     /// Whether a learner of this server may be about to take over. Resyncs to this server do not
     /// count: other servers that are stopping too may start and abort them. Stalled receivers take
     /// turns forever, so only the first turn of each is progress.
-    fn track_resyncs(&mut self, now: Time, timing: &Timing, replicas: &WorkerReplicas) -> bool {
+    fn track_resyncs(
+        &mut self,
+        now: Time,
+        timing: &Timing,
+        replicas: &WorkerReplicas,
+        meta: &MetaLink,
+    ) -> bool {
+        // A resync whose learner hangs or is unreachable is idle between its attempts. It is worth
+        // waiting for only while a metaserver can choose another receiver.
+        let awaits_second_choice = meta.is_up() && !planted(Mutant::IdleResyncEndsStop);
         let mut is_resyncing = false;
         for replica in replicas.iter() {
-            for (learner, last_stored) in replica.resyncing_learners() {
+            for (learner, last_stored) in replica.resyncing_learners(awaits_second_choice) {
                 is_resyncing = true;
                 if self.receivers.insert((replica.set(), learner.server)) {
                     self.last_resync_progress = now;

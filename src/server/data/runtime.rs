@@ -305,6 +305,11 @@ impl WorkerRuntime {
     }
 
     fn send_peer(&mut self, link: LinkId, lane: PeerChannel, message: &PeerMessage) {
+        if let PeerMessage::RunStart { set, .. } = message
+            && let Some(bulk) = self.bulk.get_mut(&link)
+        {
+            bulk.discard(*set);
+        }
         let understands =
             |peer: &&QuicConnection| wire::compat::is_for_peer(peer.ack().features, message);
         let sent = match (lane, self.peers.get(&link).filter(understands)) {

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::time::Time;
 use tandem_protocol::types::{CopyRunId, LinkId, Member, RecoveryId, ReplicationLogEntry};
 
 use super::Primary;
@@ -16,12 +15,10 @@ use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 impl Primary {
-    /// The learners whose resyncs have started, and when each last stored a chunk.
-    pub fn resyncing_learners(&self) -> impl Iterator<Item = (Member, Option<Time>)> {
-        self.followers.iter().filter_map(|(learner, follower)| {
-            let resync = follower.resync.as_ref().filter(|it| it.is_started())?;
-            Some((learner, resync.last_stored()))
-        })
+    /// The resync of each learner.
+    pub fn resyncs(&self) -> impl Iterator<Item = (Member, &Resync)> {
+        let followers = self.followers.iter();
+        followers.filter_map(|(learner, follower)| Some((learner, follower.resync.as_ref()?)))
     }
 
     /// Adds a learner and starts its resync, unless it is a follower already.
@@ -153,7 +150,7 @@ impl Primary {
                 failed.push(learner);
             } else if !resync.is_started() {
                 idle.push(learner);
-            } else if may_abort && resync.has_failed(follower, ctx) {
+            } else if may_abort && resync.has_failed(learner, follower, ctx) {
                 failed.push(learner);
             } else if may_abort && resync.is_too_far_behind(state, lag, ctx.limits) {
                 failed.push(learner);
@@ -214,6 +211,7 @@ impl Primary {
         id: CopyRunId,
         is_last: bool,
     ) {
+        ctx.timeouts.on_chunk_stored(ctx.now, sender.member.server);
         if self.running_resync(state, sender, id).is_some_and(|it| it.on_stored(ctx, is_last)) {
             self.try_propose_learner(state, ctx);
         }

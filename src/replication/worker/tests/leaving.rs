@@ -108,3 +108,46 @@ fn a_stopping_server_waits_for_each_receiver_once() {
         harness.input(WorkerInput::FromMeta(ToServer::CancelCopy { learner, sets }));
     }
 }
+
+/// A stopping primary without secondaries, whose only learner has a link but never answers, or has
+/// no link.
+fn stop_with_failed_learner(has_link: bool) -> WorkerHarness {
+    let mut harness = durable_worker(1);
+    harness.learn(configuration(1, 1, &[]), &[]);
+    harness.settle();
+    harness.input(WorkerInput::MetaUp);
+    harness.put("value");
+    harness.input(WorkerInput::Stop);
+    harness.add_learner(1, 3);
+    if has_link {
+        harness.up(3, 30);
+    }
+    harness
+}
+
+fn pass_as_sole_member(harness: &mut WorkerHarness, seconds: u64) {
+    for _ in 0..10 * seconds {
+        harness.learn(configuration(1, 1, &[]), &[]);
+        harness.pass(100);
+    }
+}
+
+#[test]
+fn a_stopping_server_waits_for_the_successor_of_a_hung_or_unreachable_receiver() {
+    for has_link in [true, false] {
+        let mut harness = stop_with_failed_learner(has_link);
+        pass_as_sole_member(&mut harness, 70);
+        assert!(!kept(&harness), "the metaserver may take 60 s to choose another receiver");
+        pass_as_sole_member(&mut harness, 11);
+        assert!(kept(&harness), "it has not chosen one");
+    }
+}
+
+#[test]
+fn without_a_metaserver_an_unreachable_receiver_does_not_delay_the_exit() {
+    let mut harness = stop_with_failed_learner(false);
+    pass_as_sole_member(&mut harness, 1);
+    harness.input(WorkerInput::MetaDown);
+    harness.pass(5_100);
+    assert!(kept(&harness));
+}

@@ -241,3 +241,29 @@ fn a_full_learner_receives_the_writes_that_it_has_missed() {
     messages.push(PeerMessage::Space { set: SET, level });
     assert!(is_incremental(messages));
 }
+
+#[test]
+fn a_chunk_times_out_only_if_no_chunk_on_its_connection_arrives() {
+    const OTHER: KeySet = KeySet(1);
+    let mut harness = WorkerHarness::of(settings(ServerLimits::default(), 2));
+    harness.learn_for([SET, OTHER], configuration(1, 1, &[]));
+    harness.settle();
+    harness.add_learner(1, 3);
+    harness.up(3, 30);
+    harness.peer(30, harness.ack(1, 0));
+    harness.finish_first_range_read();
+    let is_aborted_within = |harness: &mut WorkerHarness, seconds: u64| {
+        for _ in 0..10 * seconds {
+            harness.peer(30, harness.ack(1, 0));
+            harness.pass(100);
+        }
+        let mut effects = harness.effects.iter();
+        effects.any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::ResyncEnded { .. } }))
+    };
+    for _ in 0..4 {
+        assert!(!is_aborted_within(&mut harness, 8), "its chunk is queued behind the others");
+        let through = Some("key".into());
+        harness.peer(30, PeerMessage::ChunkStored { set: OTHER, run: CopyRunId(9), through });
+    }
+    assert!(is_aborted_within(&mut harness, 15), "the connection is cut");
+}

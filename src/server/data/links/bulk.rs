@@ -33,6 +33,12 @@ impl ResyncChunkQueue {
         self.waiting.push_back((set, message));
         self.notify.notify_one();
     }
+
+    /// A new attempt of the resync of `set` starts. On a slow link, its chunks would time out behind
+    /// those of the last attempt, which the learner ignores.
+    pub fn discard(&mut self, set: KeySet) {
+        self.waiting.retain(|(queued, _)| *queued != set);
+    }
 }
 
 /// Sends chunks as fast as the connection accepts them, until the replication link closes.

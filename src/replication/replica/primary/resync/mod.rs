@@ -286,12 +286,23 @@ impl Resync {
     }
 
     /// Whether the learner has long been silent or stalled.
-    pub fn has_failed(&self, follower: &FollowerProgress, ctx: &ReplicaContext<'_>) -> bool {
+    pub fn has_failed(
+        &self,
+        learner: Member,
+        follower: &FollowerProgress,
+        ctx: &ReplicaContext<'_>,
+    ) -> bool {
         let timeout = ctx.long_stall_timeout();
         let is_silent = ctx.now.since(follower.last_heard) >= timeout;
-        // The bulk connection can be cut while the replication link still works.
+        // The bulk connection can be cut while the replication link still works. On a slow one, a
+        // chunk waits behind those of other key sets, and another attempt would only queue more.
+        let last_chunk = ctx
+            .timeouts
+            .last_chunk(learner.server)
+            .filter(|_| !planted(Mutant::QueuedChunkTimesOut));
+        let last_progress = last_chunk.map_or(self.last_progress, |at| at.max(self.last_progress));
         let are_chunks_stalled = matches!(&self.stage, ResyncStage::Sending(it) if it.awaits_ack())
-            && ctx.now.since(self.last_progress) >= timeout;
+            && ctx.now.since(last_progress) >= timeout;
         let is_stalled = are_chunks_stalled || follower.is_stalled(ctx.now, timeout);
         is_silent || is_stalled && !follower.is_full()
     }
