@@ -137,7 +137,8 @@ impl StatusReporter<'_> {
             && state.detector.last_open(set).is_some_and(is_recent)
     }
 
-    /// The target replicas that are missing or down, grouped by server and by the next action.
+    /// The target replicas that are missing or down, and the substitutes of stopping servers,
+    /// grouped by server and by the next action.
     fn shortages(&self) -> Vec<ReplicaShortage> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let is_served =
@@ -148,6 +149,13 @@ impl StatusReporter<'_> {
                 if !members.any(|it| it.server == server && self.state.is_up(it)) {
                     found.entry((server, self.next_action(row, server))).or_default().push(row.set);
                 }
+            }
+            let substitute = self.repair.running_substitute(self.state, row.set);
+            let is_receiving = |&server: &ServerId| {
+                self.state.is_outsider(row.set, server) && self.state.available(server).is_some()
+            };
+            if let Some(server) = substitute.filter(is_receiving) {
+                found.entry((server, ShortageAction::Copied)).or_default().push(row.set);
             }
         }
         found

@@ -225,7 +225,7 @@ impl MetaServer {
         let outbox = &mut self.outbox;
         let member = self.registry.issue_incarnation(now, ledger, outbox, registration, has_data);
         self.detector.on_registered(now, server);
-        self.placement.usage_mut().on_registered(server);
+        self.placement.usage_mut().on_registered(context!(self, now).state(), server);
         self.repair.on_registered(server);
         if let Some(previous) = previous {
             self.supersede(now, &previous, member, has_data, lost);

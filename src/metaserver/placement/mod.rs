@@ -46,6 +46,7 @@ mod zones;
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::message::{ElasticDecision, ElasticReport, KeySetLoad, ProcessLocation};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::space::SpaceLevel;
@@ -200,22 +201,35 @@ impl Placement {
     }
 
     /// A server outside the target that can hold `set` while all of its members shut down. The
-    /// `current` one is preferred.
+    /// running substitute is preferred, and only its measured space ends its copy.
     pub(crate) fn substitute(
         &self,
         state: ClusterStateRef,
+        repair: &Repair,
         set: KeySet,
         configuration: &Configuration,
-        current: Option<ServerId>,
     ) -> Option<Member> {
+        let current = repair.running_substitute(state, set);
+        let shutdown = state.detector.shutdown(configuration.primary.server);
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
-        self.receivers(state).filter(is_new).min_by_key(|it| {
-            let is_other = Some(it.server) != current;
-            // The current one is known to have space for the rest of its copy.
-            let is_too_large =
-                is_other && self.usage.would_reach(state, set, it.server, 0, SpaceLevel::High);
+        let has_space = |it: &Member| {
+            // A server that a copy has filled deletes that copy, and would be chosen again forever.
+            let was_filled = shutdown
+                .zip(self.usage.last_filled(it.server))
+                .is_some_and(|(shutdown, at)| at >= shutdown.started);
+            let fits = Some(it.server) == current
+                || repair.may_have_data(state, set, *it)
+                || !self.usage.would_reach(state, set, it.server, SpaceLevel::High);
+            fits && (!was_filled || planted(Mutant::FilledSubstituteRetried))
+        };
+        self.receivers(state).filter(is_new).filter(has_space).min_by_key(|it| {
             let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
-            (is_too_large, has_stalled, is_other, state.ledger.replica_count(it.server), it.server)
+            (
+                has_stalled,
+                Some(it.server) != current,
+                state.ledger.replica_count(it.server),
+                it.server,
+            )
         })
     }
 

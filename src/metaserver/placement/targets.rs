@@ -20,10 +20,13 @@ use crate::effect::MetaEvent;
 use crate::replication;
 
 impl Placement {
-    /// The replication factor with `everywhere`: the number of servers that hold replicas.
+    /// The replication factor with `everywhere`: the number of servers that hold replicas. A full
+    /// server that has none does not count, so it deletes its stale replicas, and can then return.
     pub(crate) fn replicas_everywhere(&self, state: ClusterStateRef) -> u16 {
         let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
-        let servers = known.filter(|&id| !self.is_vacating(state, id)).count();
+        let is_kept_out =
+            |id| self.usage.level(id) >= SpaceLevel::Hard && state.ledger.replica_count(id) == 0;
+        let servers = known.filter(|&id| !self.is_vacating(state, id) && !is_kept_out(id)).count();
         saturating_u16(servers).max(replication::write_floor(state.options, state.ledger))
     }
 
@@ -52,10 +55,13 @@ impl Placement {
                 let is_member =
                     |it: &ServerAllocation| members().any(|member| member.server == it.server);
                 let candidates = shares.all().iter().filter(|it| !target.contains(&it.server));
+                let may_receive = |it: &ServerAllocation| {
+                    shares.may_repair(it, set) && self.may_join(pass.state(), set, it.server)
+                };
                 let best =
-                    candidates.filter(|it| is_member(it) || shares.may_repair(it, set)).min_by_key(
-                        |it| (self.zones.conflicts(it.server, target), shares.burden(it, set)),
-                    );
+                    candidates.filter(|it| is_member(it) || may_receive(it)).min_by_key(|it| {
+                        (self.zones.conflicts(it.server, target), shares.burden(it, set))
+                    });
                 let server = if let Some(&share) = best {
                     shares.add_replica(set, share.server, !is_member(&share));
                     Some(share.server)
@@ -68,20 +74,27 @@ impl Placement {
         }
     }
 
+    /// With `everywhere`, a full server that returns would block all writes. It is needed only below
+    /// the write floor, where not even deletes succeed.
+    fn may_join(&self, state: ClusterStateRef, set: KeySet, server: ServerId) -> bool {
+        !replication::is_everywhere(state.options, state.ledger)
+            || !self.usage.may_be_full(state.now, server)
+            || state.ledger.target(set).len()
+                < replication::write_floor(state.options, state.ledger).into()
+    }
+
     /// A server that is short of space, but has the data of `set` and is not in its target.
     fn full_holder(&self, pass: &PlacementPass, set: KeySet) -> Option<ServerId> {
         let state = pass.state();
         let target = state.ledger.target(set);
         let is_member =
             |server| state.available(server).is_some_and(|it| state.ledger.is_member(set, it));
-        // With `everywhere`, a full server that returns is not needed, and would block writes.
-        let is_everywhere = replication::is_everywhere(state.options, state.ledger);
         let holders = state
             .ledger
             .server_ids()
             .filter(|&it| !target.contains(&it) && self.has_data(pass, set, it));
         holders
-            .filter(|&it| is_member(it) || !is_everywhere)
+            .filter(|&it| is_member(it) || self.may_join(state, set, it))
             .min_by_key(|&it| (!is_member(it), self.zones.conflicts(it, target)))
     }
 
@@ -159,7 +172,7 @@ impl Placement {
         let mut reassigned: BTreeMap<ServerId, u16> = BTreeMap::new();
         for (set, vacating) in sets {
             let before = pass.cx.ledger.target(set).to_vec();
-            let substitute = pass.repair.running_substitute(pass.state(), self, set);
+            let substitute = pass.repair.running_substitute(pass.state(), set);
             let replaced = self.reassign_in(&mut pass.cx, set, &vacating, substitute, &mut shares);
             let successors = pass.cx.ledger.target(set).iter().filter(|it| !before.contains(it));
             for (&server, &successor) in replaced.iter().zip(successors) {
@@ -209,7 +222,7 @@ impl Placement {
             let is_apart =
                 |it: &ServerAllocation| is_new(it) && !self.zones.conflicts(it.server, &others);
             let is_member = |it: &ServerAllocation| members.contains(&it.server);
-            // It is known to have space for the rest of its copy.
+            // Its used space already includes a part of the copy.
             let is_substitute = |it: &ServerAllocation| is_new(it) && Some(it.server) == substitute;
             let to = shares
                 .receiver(set, SpaceLevel::High, is_substitute, |_| true)

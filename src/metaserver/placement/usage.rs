@@ -12,6 +12,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, LossEpoch, Member, ServerId};
 
 use crate::context::ClusterStateRef;
+use crate::replication;
 use crate::state::Ledger;
 
 /// After this time, the space of a released replica has been freed, or never will be.
@@ -23,6 +24,9 @@ const ARRIVAL_DELAY: Span = Span::from_millis(5_000);
 /// For this long after it was nearly full, a server receives no replicas just for balance.
 const FULL_COOLDOWN: Span = Span::from_millis(600_000);
 
+/// A server that measures its space reports it within this time after its registration.
+const FIRST_REPORT_DELAY: Span = Span::from_millis(2_000);
+
 /// A smaller replica counts as empty when sizes are balanced.
 const WEIGHT_MIN: u64 = 256 << 10;
 
@@ -33,6 +37,8 @@ const WEIGHT_MAX: u64 = 1 << 44;
 pub(crate) struct ClusterSpaceUsage {
     /// The servers whose latest incarnation has reported its space.
     servers: BTreeMap<ServerId, ServerSpaceUsage>,
+    /// Until when placement waits for the first report of each server.
+    awaited: BTreeMap<ServerId, Time>,
     sizes: BTreeMap<KeySet, ReportedSize>,
 }
 
@@ -41,6 +47,8 @@ struct ServerSpaceUsage {
     space: SpaceUsage,
     /// When the server last reported that it is nearly full.
     last_full: Option<Time>,
+    /// When the server last became nearly full.
+    last_filled: Option<Time>,
     /// The surplus replicas that were recently removed.
     releases: Vec<PendingSpaceRelease>,
     /// The key sets that the server recently became a member of.
@@ -105,20 +113,31 @@ impl ReplicaSizeEstimates {
 /// Inputs.
 impl ClusterSpaceUsage {
     /// Forgets the reports of the previous incarnation of `server` on its space.
-    pub(crate) fn on_registered(&mut self, server: ServerId) {
+    pub(crate) fn on_registered(&mut self, state: ClusterStateRef, server: ServerId) {
         self.servers.remove(&server);
+        if state.options.durable
+            && replication::is_everywhere(state.options, state.ledger)
+            && !planted(Mutant::FullServerJoinsAll)
+        {
+            self.awaited.insert(server, state.now + FIRST_REPORT_DELAY);
+        }
     }
 
     /// Records a server's report on its space. Returns whether its level has changed.
     pub(crate) fn on_space(&mut self, now: Time, server: ServerId, space: SpaceUsage) -> bool {
+        self.awaited.remove(&server);
         let previous = self.space(server);
         let releases = Vec::new();
         let arrivals = Vec::new();
-        let new = ServerSpaceUsage { space, last_full: None, releases, arrivals };
+        let new =
+            ServerSpaceUsage { space, last_full: None, last_filled: None, releases, arrivals };
         let usage = self.servers.entry(server).or_insert(new);
         usage.space = space;
         if space.level >= SpaceLevel::High {
             usage.last_full = Some(now);
+            if previous.is_some_and(|it| it.level < SpaceLevel::High) {
+                usage.last_filled = Some(now);
+            }
         }
         previous.map(|it| it.level) != Some(space.level)
     }
@@ -161,6 +180,12 @@ impl ClusterSpaceUsage {
         self.space(server).map_or(SpaceLevel::Ok, |space| space.level)
     }
 
+    /// Whether `server` is full, or is about to report whether it is.
+    pub(super) fn may_be_full(&self, now: Time, server: ServerId) -> bool {
+        self.level(server) >= SpaceLevel::Hard
+            || self.awaited.get(&server).is_some_and(|&until| now < until)
+    }
+
     /// The space of every server that has reported it.
     pub(crate) fn spaces(&self) -> Vec<(ServerId, SpaceUsage)> {
         self.servers.iter().map(|(&server, usage)| (server, usage.space)).collect()
@@ -169,6 +194,10 @@ impl ClusterSpaceUsage {
     pub(super) fn was_recently_full(&self, now: Time, server: ServerId) -> bool {
         let last_full = self.servers.get(&server).and_then(|it| it.last_full);
         last_full.is_some_and(|at| now.since(at) < FULL_COOLDOWN)
+    }
+
+    pub(super) fn last_filled(&self, server: ServerId) -> Option<Time> {
+        self.servers.get(&server)?.last_filled
     }
 
     /// The key sets that `server` has released, but whose space it still reports as used.
@@ -234,18 +263,16 @@ impl ClusterSpaceUsage {
             / replicas.max(1)
     }
 
-    /// Whether `set` alone is known to fill `server` to `level`. The server's used space already
-    /// includes `received_bytes` of it.
+    /// Whether `set` alone is known to fill `server` to `level`.
     pub(crate) fn would_reach(
         &self,
         state: ClusterStateRef,
         set: KeySet,
         server: ServerId,
-        received_bytes: u64,
         level: SpaceLevel,
     ) -> bool {
         self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
-            let used = space.used.saturating_add(size.footprint().saturating_sub(received_bytes));
+            let used = space.used.saturating_add(size.footprint());
             state.options.thresholds.level(used, space.capacity, level) >= level
         })
     }

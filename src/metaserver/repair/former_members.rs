@@ -40,14 +40,17 @@ impl Hash for FormerMembers {
 }
 
 impl FormerMembers {
-    /// Records the members that leave although they are in the `target`, and so have failed.
+    /// Records the members that leave because they have failed: they are still in the `target`, or
+    /// are `suspected`.
     pub(super) fn on_change(
         &mut self,
         old: &Configuration,
         new: &Configuration,
         target: &[ServerId],
+        suspected: &[ServerId],
     ) {
-        self.servers.extend(old.members().map(|it| it.server).filter(|it| target.contains(it)));
+        let has_failed = |server: &ServerId| target.contains(server) || suspected.contains(server);
+        self.servers.extend(old.members().map(|it| it.server).filter(has_failed));
         self.servers.retain(|&server| new.members().all(|it| it.server != server));
     }
 

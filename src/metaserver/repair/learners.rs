@@ -76,7 +76,7 @@ impl Repair {
             self.check_rejoin_deadline(cx.state(), set);
             self.cancel_abandoned_copies(cx.state(), placement, set, batch);
             let learner = self.choose_learner(cx.state(), placement, set);
-            self.cancel_obsolete_copy(cx.state(), set, learner, batch);
+            self.cancel_obsolete_copy(cx.state(), placement, set, learner, batch);
             let Some(learner) = learner else { continue };
             let is_stalled = self.is_stalled(cx.state(), set, learner);
             let Some(command) = &mut self.epoch_mut(set).copy else {
@@ -143,18 +143,15 @@ impl Repair {
             // If all members are shutting down, another server has to hold the key set meanwhile.
             let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
                 && !configuration.members().any(|it| state.is_available(it));
-            let current = self.running_substitute(state, placement, set);
-            needs_substitute.then(|| placement.substitute(state, set, configuration, current))?
+            needs_substitute.then(|| placement.substitute(state, self, set, configuration))?
         })
     }
 
-    /// The server to which a stopping primary is copying `set`, unless that copy has stalled or
-    /// its rest does not fit. Another choice would discard its progress. A new metaserver finds it
-    /// in the reports.
+    /// The server to which a stopping primary is copying `set`, unless that copy has stalled.
+    /// Another choice would discard its progress. A new metaserver finds it in the reports.
     pub(crate) fn running_substitute(
         &self,
         state: ClusterStateRef,
-        placement: &Placement,
         set: KeySet,
     ) -> Option<ServerId> {
         let primary = state.ledger.configuration(set)?.primary.server;
@@ -166,17 +163,16 @@ impl Repair {
             listed.filter_map(|id| state.available(id)).find(|&it| is_learning(state, it, set))
         };
         let learner = self.epoch(set).copy.map(|it| it.subject).or_else(reported)?;
-        let received = self.received_bytes(state, set, learner);
-        let is_too_large =
-            placement.usage().would_reach(state, set, learner.server, received, SpaceLevel::High);
-        (!is_too_large && !self.is_stalled(state, set, learner)).then_some(learner.server)
+        (!self.is_stalled(state, set, learner)).then_some(learner.server)
     }
 
     /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only
-    /// suspected keeps its copy. So does a full one, until its deadline.
+    /// suspected keeps its copy. So does a full one in the target, until its deadline. A substitute
+    /// is cancelled when it is nearly full, before its own key sets would refuse writes.
     fn cancel_obsolete_copy(
         &mut self,
         state: ClusterStateRef,
+        placement: &Placement,
         set: KeySet,
         wanted: Option<Member>,
         batch: &mut MessageBatch,
@@ -187,7 +183,8 @@ impl Repair {
         };
         let ledger = state.ledger;
         let may_substitute =
-            ledger.configuration(set).is_some_and(|it| ledger.is_leaving(it.primary.server));
+            ledger.configuration(set).is_some_and(|it| ledger.is_leaving(it.primary.server))
+                && placement.usage().level(learner.server) < SpaceLevel::High;
         let is_needed = may_substitute || ledger.target(set).contains(&learner.server);
         let may_resume = is_needed && ledger.is_live(learner) && !ledger.is_leaving(learner.server);
         if wanted.is_some() || !may_resume || self.ran_out_of_space(state, set, learner) {

@@ -33,6 +33,8 @@ pub(crate) struct StalledLinks {
     stalls: BTreeMap<ServerPair, LinkStall>,
     /// When a learner last reported chunks from the other server.
     last_progress: BTreeMap<ServerPair, Time>,
+    /// When each learner last reported chunks from any server.
+    last_received: BTreeMap<ServerId, Time>,
     /// The latest failed dial from one server to another: whom it was for, and when it was
     /// reported.
     failed_dials: BTreeMap<(ServerId, ServerId), (Member, Time)>,
@@ -61,7 +63,8 @@ impl StalledLinks {
         self.failed_dials.insert((from, peer.server), (peer, now));
     }
 
-    pub(super) fn on_progress(&mut self, now: Time, pair: ServerPair) {
+    pub(super) fn on_progress(&mut self, now: Time, pair: ServerPair, learner: ServerId) {
+        self.last_received.insert(learner, now);
         self.last_progress.insert(pair, now);
     }
 
@@ -81,6 +84,11 @@ impl StalledLinks {
         self.last_progress.get(&pair).is_some_and(|&at| now.since(at) < period)
     }
 
+    /// Whether any copy to `learner` has made progress in the last `period`.
+    pub(super) fn has_received(&self, now: Time, learner: ServerId, period: Span) -> bool {
+        self.last_received.get(&learner).is_some_and(|&at| now.since(at) < period)
+    }
+
     pub(crate) fn last_stall(&self, pair: ServerPair) -> Option<Time> {
         self.stalls.get(&pair).map(|stall| stall.last_seen)
     }
@@ -90,6 +98,17 @@ impl StalledLinks {
         let age = self.last_stall(pair).map(|at| state.now.since(at));
         age.is_some_and(|age| {
             age < state.options.stall_timeout() && !self.has_progressed(state.now, pair, age)
+        })
+    }
+
+    /// Whether a copy has made progress since the last stall, and within the stall timeout.
+    pub(super) fn has_recovered(&self, state: ClusterStateRef, pair: ServerPair) -> bool {
+        self.last_stall(pair).is_some_and(|at| {
+            self.has_progressed(
+                state.now,
+                pair,
+                state.now.since(at).min(state.options.stall_timeout()),
+            )
         })
     }
 

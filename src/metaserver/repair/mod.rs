@@ -201,6 +201,9 @@ impl Repair {
         primary: Member,
         secondaries: Vec<Member>,
     ) -> Configuration {
+        let members = cx.ledger.configuration(set).into_iter().flat_map(|it| it.members());
+        let suspected = members.filter(|&it| cx.state().is_suspected(it));
+        let suspected = Vec::from_iter(suspected.map(|it| it.server));
         let row = cx.ledger.set_mut(set).expect("only created sets change");
         let old = row.configuration.as_ref().expect("a created set has a configuration");
         let loss_epoch = old.loss_epoch;
@@ -210,7 +213,7 @@ impl Repair {
         assert!(servers.len() == new.copies(), "a server is a member of a key set once");
         let repair = self.set_mut(set);
         repair.removals.on_change(cx.now, old, &new, &row.target);
-        repair.former_members.on_change(old, &new, &row.target);
+        repair.former_members.on_change(old, &new, &row.target, &suspected);
         row.configuration = Some(new.clone());
         row.state = SetState::Available;
         row.refused.clear();

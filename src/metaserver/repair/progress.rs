@@ -146,7 +146,7 @@ impl Repair {
             if !is_excessive {
                 copy.idle_time = Span::ZERO;
                 copy.lowest_lag = None;
-                self.links.on_progress(state.now, copy.pair());
+                self.links.on_progress(state.now, copy.pair(), learner.server);
                 advanced.extend(state.ledger.configuration(set).map(|it| it.primary.server));
             }
         }
@@ -188,14 +188,16 @@ impl Repair {
         if !state.is_available(learner) || !state.is_serving(set) {
             return;
         }
-        // An incomplete learner may wait for its turn among the copies between the same servers
-        // (rule 60), or run version 0.2.0, which reports no progress.
+        // An incomplete learner may wait for its turn among its copies (rule 60), or run version
+        // 0.2.0, which reports no progress.
         let is_incomplete = state
             .report(learner, set)
             .is_some_and(|it| it.activity == ReplicaActivity::Learner { complete: false });
-        let is_excused = is_incomplete
-            && (self.links.has_progressed(now, copy.pair(), REPORT_VALIDITY)
-                || !self.progress_reporters.contains(&learner.server));
+        let is_queued = self.links.has_progressed(now, copy.pair(), REPORT_VALIDITY)
+            || self.links.has_received(now, learner.server, REPORT_VALIDITY)
+                && !self.links.is_cut(state, copy.pair());
+        let is_excused =
+            is_incomplete && (is_queued || !self.progress_reporters.contains(&learner.server));
         if copy.is_catching_up(state, set) {
             copy.idle_time = Span::ZERO;
         } else if !is_excused {
@@ -251,18 +253,6 @@ impl Repair {
         Some((pair, self.set(set).timers.latest.filter(is_current)))
     }
 
-    /// How much of `set` `learner` has reported to this metaserver.
-    pub(super) fn received_bytes(
-        &self,
-        state: ClusterStateRef,
-        set: KeySet,
-        learner: Member,
-    ) -> u64 {
-        self.copy_to(state, set, learner)
-            .and_then(|(_, copy)| copy)
-            .map_or(0, |it| it.received_bytes)
-    }
-
     /// Whether the copy of `set` to `learner` has missed its deadline. A copy that has not started
     /// shares the result of the other copies between the same servers.
     pub(crate) fn is_stalled(&self, state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
@@ -276,7 +266,9 @@ impl Repair {
     /// log entries.
     pub(crate) fn is_doubtful(&self, state: ClusterStateRef, set: KeySet, learner: Member) -> bool {
         self.copy_to(state, set, learner).is_some_and(|(pair, copy)| {
-            self.links.is_avoided(state.now, pair) && copy.is_some_and(|it| it.received_bytes == 0)
+            self.links.is_avoided(state.now, pair)
+                && copy.is_some_and(|it| it.received_bytes == 0)
+                && !self.links.has_recovered(state, pair)
         })
     }
 
@@ -312,7 +304,7 @@ impl Repair {
         let usage = placement.usage();
         let is_full = usage.level(learner.server) >= SpaceLevel::Hard;
         if self.ran_out_of_space(state, set, learner) {
-            return is_full || usage.would_reach(state, set, learner.server, 0, SpaceLevel::Hard);
+            return is_full || usage.would_reach(state, set, learner.server, SpaceLevel::Hard);
         }
         is_full && !self.may_have_data(state, set, learner)
     }

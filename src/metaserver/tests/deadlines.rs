@@ -2,8 +2,11 @@
 //! makes progress is left alone (rules 80 and 81).
 //! Method: fake servers whose copies to some learners never finish, or that are full or cut off.
 
+use std::collections::BTreeSet;
+
 use tandem_protocol::message::{
-    ElasticRequest, MoveCommand, Obstacle, ReplicaActivity, ReplicaHeartbeat,
+    ElasticRequest, MoveCommand, Obstacle, ReplicaActivity, ReplicaHeartbeat, ReplicaShortage,
+    ShortageAction,
 };
 use tandem_protocol::space::DataSize;
 
@@ -198,6 +201,28 @@ fn a_slow_copy_continues_until_it_stalls_or_exceeds_the_size() {
         assert_eq!((moves(&cluster), obstacles(&cluster)), (0, Vec::new()));
         learn(&mut cluster, 15, last_bytes);
         assert_eq!(holders(&mut cluster, 0), [1, 3], "{last_bytes} bytes per second");
+    }
+}
+
+#[test]
+fn a_copy_may_wait_for_those_of_other_servers_unless_its_link_is_cut() {
+    for is_cut in [false, true] {
+        let mut cluster = MetaHarness::initialized(settings(3, 2, 1));
+        for server in [1, 2] {
+            cluster.fake(server).stalled_learners.insert(ServerId(3));
+            cluster.ask(ClusterRequest::Drain { server: ServerId(server), drained: true });
+        }
+        cluster.fake(3).learns = true;
+        let timeout = cluster.settings.stall_timeout();
+        for _ in 0..2 * timeout.as_millis() / 1_000 {
+            cluster.send(3, ToMeta::CopyProgress(vec![(SET, 1_000)]));
+            if is_cut {
+                let peer = cluster.member(3);
+                cluster.send(2, ToMeta::PeerUnreachable(peer));
+            }
+            cluster.run(SECOND);
+        }
+        assert_eq!(obstacles(&cluster), Vec::from_iter(is_cut.then(|| stalled(2, 3))));
     }
 }
 
@@ -444,7 +469,6 @@ fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() 
         // It is now the first choice, both as a substitute and to replace a dead secondary.
         cluster.start(ServerId(idle));
         // The partial copy leaves too little space for a whole one.
-        cluster.send(substitute.0, ToMeta::CopyProgress(vec![(SET, 25 << 30)]));
         cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
         let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
         cluster.send(substitute.0, ToMeta::Space(space));
@@ -473,6 +497,60 @@ fn a_substitute_that_is_too_small_gives_way_to_a_server_with_space() {
     assert_eq!(holders(&mut cluster, 0), [2]);
 }
 
+/// Runs for `span`. Returns the receivers of the commands to copy, and of their cancellations.
+fn copy_commands(cluster: &mut MetaHarness, span: Span) -> (BTreeSet<u16>, BTreeSet<u16>) {
+    let (mut started, mut cancelled) = (BTreeSet::new(), BTreeSet::new());
+    let end = cluster.now + span;
+    while cluster.now < end {
+        for (_, message) in &cluster.sent {
+            match message {
+                ToServer::Copy { learner, .. } => started.insert(learner.server.0),
+                ToServer::CancelCopy { learner, .. } => cancelled.insert(learner.server.0),
+                _ => false,
+            };
+        }
+        cluster.step();
+    }
+    (started, cancelled)
+}
+
+#[test]
+fn a_stopping_server_copies_nothing_to_a_server_that_it_would_fill() {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 1));
+    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
+    let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
+    cluster.send(2, ToMeta::Space(space));
+    cluster.send(1, ToMeta::Leaving);
+    assert_eq!(copy_commands(&mut cluster, SECOND.scaled(5, 1)).0, BTreeSet::new());
+    cluster.send(2, ToMeta::Space(SpaceUsage { used: 1 << 30, ..space }));
+    cluster.until("it has space for the replica", |it| holders(it, 0) == [2]);
+}
+
+#[test]
+fn a_substitute_that_fills_up_loses_its_copy_and_is_not_tried_again() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
+    for server in [2, 3] {
+        report_level(&mut cluster, server, SpaceLevel::Ok);
+        cluster.fake(1).stalled_learners.insert(ServerId(server));
+    }
+    cluster.send(1, ToMeta::Leaving);
+    assert_eq!(copy_commands(&mut cluster, SECOND), ([2].into(), [].into()));
+    let shown =
+        ReplicaShortage { server: ServerId(2), sets: vec![SET], next: ShortageAction::Copied };
+    assert_eq!(cluster.meta.overview(cluster.now).shortages, [shown]);
+    for (server, next) in [(2, BTreeSet::from([3])), (3, BTreeSet::new())] {
+        report_level(&mut cluster, server, SpaceLevel::High);
+        assert_eq!(copy_commands(&mut cluster, SECOND), (next.clone(), [server].into()));
+        // It has deleted the partial copy.
+        report_level(&mut cluster, server, SpaceLevel::Ok);
+        assert_eq!(
+            copy_commands(&mut cluster, SECOND.scaled(2, 1)).0,
+            next,
+            "after server {server}"
+        );
+    }
+}
+
 #[test]
 fn a_full_server_that_returns_does_not_join_key_sets_that_are_on_all_servers() {
     let mut cluster =
@@ -486,6 +564,46 @@ fn a_full_server_that_returns_does_not_join_key_sets_that_are_on_all_servers() {
     assert_eq!(holders(&mut cluster, 0), [1, 2]);
     report_level(&mut cluster, 3, SpaceLevel::Ok);
     cluster.until("it has a replica", |it| holders(it, 0) == [1, 2, 3]);
+}
+
+/// A durable cluster with `everywhere`, which has removed server 3 while that was unreachable.
+fn everywhere_without_server_3() -> MetaHarness {
+    let options = MetaOptions { durable: true, everywhere: true, ..settings(3, 1, 3) };
+    let mut cluster = MetaHarness::initialized(options);
+    cluster.fake(3).up = false;
+    cluster.run(cluster.settings.replace_after + SECOND.scaled(5, 1));
+    assert_eq!(holders(&mut cluster, 0), [1, 2]);
+    cluster
+}
+
+#[test]
+fn a_stale_replica_that_takes_half_of_its_disk_rejoins_a_key_set_on_all_servers() {
+    let mut cluster = everywhere_without_server_3();
+    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 55 << 30 })]));
+    let space = SpaceUsage { used: 55 << 30, capacity: 100 << 30, ..Default::default() };
+    cluster.send(3, ToMeta::Space(space));
+    cluster.fake(3).up = true;
+    cluster.until("it has a replica", |it| holders(it, 0) == [1, 2, 3]);
+}
+
+#[test]
+fn a_restarted_server_joins_key_sets_on_all_servers_only_if_it_is_not_full() {
+    for (level, expected) in [
+        (Some(SpaceLevel::Hard), &[1, 2][..]),
+        (Some(SpaceLevel::Ok), &[1, 2, 3]),
+        (None, &[1, 2, 3]),
+    ] {
+        let mut cluster = everywhere_without_server_3();
+        cluster.kill(3);
+        cluster.start(ServerId(3));
+        cluster.run(SECOND);
+        if let Some(level) = level {
+            report_level(&mut cluster, 3, level);
+        }
+        cluster.run(SECOND.scaled(10, 1));
+        assert_eq!(holders(&mut cluster, 0), expected, "{level:?}");
+        assert!(cluster.is_redundant(), "only then can a full server delete its stale replicas");
+    }
 }
 
 #[test]
