@@ -190,11 +190,6 @@ impl StagedAttempt<'_> {
         )
     }
 
-    /// For the requests that run beside `until_stalled`.
-    fn patient_session(&self) -> Session {
-        self.session.clone().with_timeout(STAGE_TIMEOUT.max(self.session.timeout()))
-    }
-
     /// Returns once a key set has been unavailable or blocked for the session's timeout.
     async fn until_stalled(&self, set: KeySet) -> AttemptFailure {
         loop {
@@ -217,7 +212,7 @@ impl StagedAttempt<'_> {
         set: KeySet,
         segments: &[Segment],
     ) -> AttemptResult<Revision> {
-        let session = self.patient_session();
+        let session = self.session.clone().with_timeout(STAGE_TIMEOUT.max(self.session.timeout()));
         let send =
             async |batch, role| without_effect(session.submit(batch_command(batch, role)).await);
         let mut first_part = 0;
@@ -289,21 +284,12 @@ impl StagedAttempt<'_> {
     /// its locks. After a failure, recovery applies it.
     async fn resolve(&self, record: Revision, SetRevision { set, revision }: SetRevision) {
         let command = self.claims.resolution(set, Decision::Commit { record, intent: revision });
-        // Applying an intent can take as long as staging it.
-        let session = self.patient_session();
-        let until_applied = async {
-            let mut delay = Duration::from_millis(1);
-            while let Ok((Outcome::Pending, _)) =
-                without_effect(session.submit(command.clone()).await)
-            {
-                session.sleep(delay).await;
-                delay = (2 * delay).min(BACKOFF);
-            }
-        };
-        tokio::select! {
-            biased;
-            () = until_applied => {}
-            _ = self.until_stalled(set) => {}
+        let mut delay = Duration::from_millis(1);
+        while let Ok((Outcome::Pending, _)) =
+            without_effect(self.session.submit(command.clone()).await)
+        {
+            self.session.sleep(delay).await;
+            delay = (2 * delay).min(BACKOFF);
         }
     }
 }
