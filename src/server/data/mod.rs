@@ -69,15 +69,13 @@ pub use self::runtime::ANSWERS_BYTES_MAX;
 use self::state_writer::{StateFiles, StateWrite, StateWriter};
 use crate::older_cluster::older_cluster_message;
 use crate::process::notify::Watchdog;
-use crate::process::{
-    self, KnownCluster, StateDir, StateDirError, StoredIdentity, inherited, notify, open_files,
-};
+use crate::process::{self, StateDir, StateDirError, inherited, notify, open_files};
 use crate::{finish_logs, process_config};
 
 /// The channel from the workers to the main thread.
 pub(super) type WorkerReportSender = mpsc::UnboundedSender<WorkerReport>;
 
-/// A message from a worker to the main thread.
+/// A message to the main thread.
 pub(super) enum WorkerReport {
     /// The worker has opened its data.
     Recovered {
@@ -136,6 +134,7 @@ pub(super) enum WorkerReport {
         worker: WorkerId,
         error: anyhow::Error,
     },
+    IdentityStored(Box<thread::ProcessIdentity>),
     StateWriteFailed(StateDirError),
 }
 
@@ -205,7 +204,7 @@ pub async fn run_here(
 /// The state of the main thread.
 struct MainThread {
     id: ServerId,
-    /// The main thread writes to it only when the process registers.
+    /// Only `writer` writes to it.
     state: Arc<StateDir>,
     writer: StateWriter,
     workers: WorkerChannels,
@@ -296,23 +295,19 @@ impl MainThread {
                 }
             }
             WorkerReport::Registered { member, cluster, view, clock } => {
-                self.state.remember_format_1()?;
-                self.state.store_cluster(known_cluster(cluster, Epoch(0)))?;
-                let memory = self.inheritance.oldest.unwrap_or(member.incarnation);
-                self.state.store_identity(StoredIdentity { member, memory })?;
+                let inheritance = self.inheritance.clone();
+                let identity =
+                    thread::ProcessIdentity { member, cluster, view, inheritance, clock };
+                self.writer.submit(StateWrite::Identity(Box::new(identity)));
+            }
+            WorkerReport::IdentityStored(identity) => {
+                let thread::ProcessIdentity { member, cluster, .. } = *identity;
                 tracing::info!(%member, %cluster, "registered");
                 notify::status(&format!("serving as {member}"));
-                let inheritance = self.inheritance.clone();
-                self.workers.attach(&thread::ProcessIdentity {
-                    member,
-                    cluster,
-                    view,
-                    inheritance,
-                    clock,
-                });
+                self.workers.attach(&identity);
             }
             WorkerReport::KnowsEpoch { cluster, epoch } => {
-                self.writer.submit(StateWrite::Cluster(known_cluster(cluster, epoch)))
+                self.writer.submit(StateWrite::Epoch { cluster, highest: epoch });
             }
             WorkerReport::MayExit { worker } => {
                 tracing::info!(worker = worker.0, "worker stopped serving");
@@ -329,9 +324,8 @@ impl MainThread {
             }
             WorkerReport::StopDelayed { sets } => tracing::warn!(
                 sets = sets.len(),
-                "shutdown delayed: no other replica has taken over these key sets yet, and `tandem \
-                 status` shows their copies; a second signal forces an immediate exit and may lose \
-                 their data"
+                "shutdown delayed: no other replica has taken over these key sets yet (see `tandem \
+                 status`); a second signal forces an immediate exit and may lose their data"
             ),
             WorkerReport::Settings(current) => self.writer.submit(StateWrite::Settings(current)),
             WorkerReport::OlderCluster(format) => {
@@ -407,12 +401,6 @@ impl MainThread {
         self.workers.register(self.inheritance.clone(), stored);
         Ok(())
     }
-}
-
-/// A server is admitted only at the latest format. Its line in the file makes the versions before
-/// 0.2.0 refuse the directory (rule 35).
-fn known_cluster(cluster: ClusterId, highest_epoch: Epoch) -> KnownCluster {
-    KnownCluster { cluster, highest_epoch, format: FormatVersion::LATEST }
 }
 
 /// The error message for a server that the metaserver refuses.

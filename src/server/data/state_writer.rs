@@ -9,21 +9,27 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tandem_os::clock;
 use tandem_protocol::majority::VotersVersion;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
-use tandem_protocol::types::{DiskGeneration, WorkerId};
+use tandem_protocol::types::{ClusterId, DiskGeneration, Epoch, WorkerId};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
-use super::thread::WorkerCommand;
+use super::thread::{ProcessIdentity, WorkerCommand};
 use super::{WorkerReport, WorkerReportSender, settings};
-use crate::process::{KnownCluster, StateDir, StateDirError};
+use crate::process::{KnownCluster, StateDir, StateDirError, StoredIdentity};
 
 /// How long an exit waits for the queued writes. Each write is atomic, so abandoning one has the
 /// effect of a crash.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) enum StateWrite {
-    Cluster(KnownCluster),
+    /// The result of the registration. The other workers start when it is durable.
+    Identity(Box<ProcessIdentity>),
+    Epoch {
+        cluster: ClusterId,
+        highest: Epoch,
+    },
     /// The next generation of the disk, for which this worker waits.
     Generation(WorkerId),
     Settings(Box<VersionedSettings>),
@@ -91,10 +97,13 @@ impl Drop for WriterThread {
 impl StateFiles {
     fn write(&mut self, write: StateWrite) {
         match write {
-            StateWrite::Cluster(known) => {
-                if let Err(error) = self.state.store_cluster(known) {
-                    // The main thread drops its receiver only when the process exits.
-                    let _ = self.reports.send(WorkerReport::StateWriteFailed(error));
+            StateWrite::Identity(identity) => self.report(match self.store_identity(&identity) {
+                Ok(()) => WorkerReport::IdentityStored(identity),
+                Err(error) => WorkerReport::StateWriteFailed(error),
+            }),
+            StateWrite::Epoch { cluster, highest } => {
+                if let Err(error) = self.store_cluster(cluster, highest) {
+                    self.report(WorkerReport::StateWriteFailed(error));
                 }
             }
             StateWrite::Generation(worker) => self.advance_generation(worker),
@@ -107,6 +116,26 @@ impl StateFiles {
             // The receiver is gone if its worker has stopped.
             StateWrite::Repair(repaired) => drop(repaired.send(self.state.verify())),
         }
+    }
+
+    fn report(&self, report: WorkerReport) {
+        // The main thread drops its receiver only when the process exits.
+        let _ = self.reports.send(report);
+    }
+
+    fn store_identity(&self, identity: &ProcessIdentity) -> Result<(), StateDirError> {
+        let member = identity.member;
+        self.state.remember_format_1()?;
+        self.store_cluster(identity.cluster, Epoch(0))?;
+        let memory = identity.inheritance.oldest.unwrap_or(member.incarnation);
+        self.state.store_identity(StoredIdentity { member, memory })
+    }
+
+    /// A server is admitted only at the latest format. Its line in the file makes the versions
+    /// before 0.2.0 refuse the directory (rule 35).
+    fn store_cluster(&self, cluster: ClusterId, highest_epoch: Epoch) -> Result<(), StateDirError> {
+        let format = FormatVersion::LATEST;
+        self.state.store_cluster(KnownCluster { cluster, highest_epoch, format })
     }
 
     /// After a failure the server continues with the old generation, which makes a rollback of this
