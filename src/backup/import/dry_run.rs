@@ -31,7 +31,10 @@ pub fn preview(
     context: &BackupContext,
     import: &ImportOptions,
 ) -> Result<ImportPreview, BackupError> {
-    let (items, prefix) = match open(import, context).map_err(|cause| import.failure(&cause))? {
+    let input = open(import, context).map_err(|cause| import.failure(&cause))?;
+    // The reader of RDB files names what is missing, and the others report whole sentences.
+    let verb = if matches!(input, ImportInput::Rdb(_)) { "cannot import " } else { "" };
+    let (items, prefix) = match input {
         ImportInput::Items(items, _) => (items, &import.prefix[..]),
         ImportInput::Rdb(files) => {
             let bytes = files.iter().flat_map(|it| it.file.metadata()).map(|it| it.len()).sum();
@@ -51,7 +54,7 @@ pub fn preview(
                 (collection.key.clone(), view.kind, view.bytes())
             }
             ImportItem::Missing(what) | ImportItem::MissingKey(_, what) => {
-                preview.add_problem(what);
+                preview.add_problem(format!("{verb}{what}"));
                 continue;
             }
             ImportItem::Note(message) => {
@@ -74,7 +77,7 @@ pub fn preview(
                 .then(|| format!("exceeds value_bytes_max {}", limit_advice(value_max))),
         };
         if let Some(cause) = cause {
-            preview.add_problem(format!("{}: it {cause}", describe()));
+            preview.add_problem(format!("cannot import {}: it {cause}", describe()));
             continue;
         }
         let bytes = (key.len() + bytes) as u64;
@@ -88,10 +91,10 @@ pub fn preview(
 }
 
 impl ImportPreview {
-    fn add_problem(&mut self, what: String) {
+    fn add_problem(&mut self, problem: String) {
         self.unsupported += 1;
         if self.problems.len() < LISTED_MAX {
-            self.problems.push(format!("cannot import {what}"));
+            self.problems.push(problem);
         }
     }
 }

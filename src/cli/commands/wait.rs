@@ -124,8 +124,7 @@ impl ClientTask for Args {
                     exit = Exit::UnderReplicated;
                 }
                 if !status::is_ready(&overview.status) {
-                    reason = status::summary(&overview) + shortages::section(&overview).trim_end();
-                    reason.extend(explain_hung_member(&overview).map(|disk| format!("\n{disk}")));
+                    reason = status::summary(&overview) + &shortages::causes(&overview);
                 }
             }
             Some(Err(failure)) => reason += &format!("\nthe cause is unknown: {}", failure.message),

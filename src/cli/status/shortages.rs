@@ -12,6 +12,7 @@ use tandem_server::Exit;
 use tandem_server::status::hosts::{DownHost, partition_advice, start_server};
 use tandem_server::status::{
     EMPTY_DISK_ADVICE, ServerCondition, ServerSummary, awaited_servers, is_moving, obstacles,
+    slow_disks,
 };
 
 use crate::context::CommandContext;
@@ -35,9 +36,18 @@ pub fn fetch(
 /// Lines to append to a message that replicas are missing.
 pub fn explain(context: &CommandContext, within: Duration) -> String {
     match block_on(super::fetch(context, within)) {
-        Ok(overview) => section(&overview).trim_end().to_owned(),
+        Ok(overview) => causes(&overview),
         Err(failure) => format!("\nthe cause is unknown: {}", failure.message),
     }
+}
+
+/// `section`, and the disks that hang, whether they hold replicas or only receive them.
+pub fn causes(overview: &Overview) -> String {
+    let mut text = section(overview).trim_end().to_owned();
+    for disk in overview.slow_disks.iter().filter(|disk| disk.is_hung()) {
+        text += &format!("\n{}", slow_disks::explain(overview, disk));
+    }
+    text
 }
 
 /// The hosts that are down, the missing replicas, and the obstacles.

@@ -12,7 +12,7 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, LongCommand, Membership, Move,
     MoveCommand,
 };
-use tandem_protocol::status::SetStatus;
+use tandem_protocol::status::{ServerState, SetStatus};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, ServerId};
 use tandem_server::status::is_moving;
@@ -59,13 +59,18 @@ fn warn_of_remaining_replicas(
 ) -> Result<(), CommandError> {
     let overview = block_on(status::fetch(context, context.timeout))?;
     let planned: BTreeMap<_, _> = moves.iter().map(|it| (it.set, &it.to)).collect();
-    let remains = |set: &&SetStatus| match planned.get(&set.set) {
-        Some(target) => target.contains(&server),
-        // The status has no targets, and a running move may already vacate the server.
-        None => {
-            let mut members = set.configuration.iter().flat_map(Configuration::members);
-            members.any(|it| it.server == server) && !is_moving(&overview, set)
-        }
+    let servers = overview.status.servers.iter();
+    let others = servers.filter(|it| it.id != server && it.state == ServerState::Up).count();
+    let replicas = overview.cluster_details.as_ref().map_or(0, |it| usize::from(it.replicas));
+    let remains = |set: &&SetStatus| {
+        let mut members = set.configuration.iter().flat_map(Configuration::members);
+        members.any(|it| it.server == server)
+            && match planned.get(&set.set) {
+                // A target may include a server that is down.
+                Some(target) => target.contains(&server) || others < target.len(),
+                // The status has no targets, and a running move may already vacate the server.
+                None => others < replicas || !is_moving(&overview, set),
+            }
     };
     let remaining = overview.status.sets.iter().filter(remains).count();
     if remaining > 0 {

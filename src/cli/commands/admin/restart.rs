@@ -150,8 +150,10 @@ fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Comman
     let up = status.servers.iter().filter(|it| it.state == ServerState::Up);
     let running: Vec<ServerId> = up.map(|it| it.id).collect();
     if let Some(down) = servers.iter().find(|it| !running.contains(it)) {
-        let message =
-            format!("server {} is not up; `tandem status` shows the state of each server", down.0);
+        let message = format!(
+            "server {} is not up, or is drained; `tandem status` shows the state of each server",
+            down.0
+        );
         return Err(CommandError::refused(message));
     }
     Ok(if servers.is_empty() { running } else { servers.to_vec() })
