@@ -51,7 +51,7 @@ use tandem_protocol::records::SetRow;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
+use tandem_protocol::types::{KeySet, Member, ServerId};
 
 use crate::MetaOptions;
 use crate::context::{ClusterStateRef, MetaContext};
@@ -201,35 +201,35 @@ impl Placement {
     }
 
     /// A server outside the target that can hold `set` while all of its members shut down. The
-    /// running substitute is preferred, and only its measured space ends its copy.
+    /// running substitute is preferred, and only its measured space ends its copy. `incoming` has
+    /// the bytes that other key sets are copying to each server.
     pub(crate) fn substitute(
         &self,
         state: ClusterStateRef,
         repair: &Repair,
         set: KeySet,
-        configuration: &Configuration,
+        incoming: &BTreeMap<ServerId, u64>,
     ) -> Option<Member> {
+        let configuration = state.ledger.configuration(set)?;
         let current = repair.running_substitute(state, set);
-        let shutdown = state.detector.shutdown(configuration.primary.server);
+        let started = state.detector.shutdown(configuration.primary.server).map(|it| it.started);
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
-        let has_space = |it: &Member| {
+        let has_space = |&member: &Member| {
+            let server = member.server;
             // A server that a copy has filled deletes that copy, and would be chosen again forever.
-            let was_filled = shutdown
-                .zip(self.usage.last_filled(it.server))
-                .is_some_and(|(shutdown, at)| at >= shutdown.started);
-            let fits = Some(it.server) == current
-                || repair.may_have_data(state, set, *it)
-                || !self.usage.would_reach(state, set, it.server, SpaceLevel::High);
+            let was_filled = started.is_some() && self.usage.last_filled(server) >= started;
+            let others = incoming.get(&server).copied().unwrap_or(0);
+            let fits = Some(server) == current
+                || repair.may_have_data(state, set, member)
+                || !self.usage.would_reach(state, set, server, others, SpaceLevel::High);
             fits && (!was_filled || planted(Mutant::FilledSubstituteRetried))
         };
-        self.receivers(state).filter(is_new).filter(has_space).min_by_key(|it| {
+        // A durable server can exit with its replicas. In memory, any attempt is better than that.
+        let candidates = self.receivers(state).filter(is_new);
+        candidates.filter(|it| has_space(it) || !state.options.durable).min_by_key(|it| {
             let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
-            (
-                has_stalled,
-                Some(it.server) != current,
-                state.ledger.replica_count(it.server),
-                it.server,
-            )
+            let replicas = state.ledger.replica_count(it.server);
+            (!has_space(it), has_stalled, Some(it.server) != current, replicas, it.server)
         })
     }
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{KeySet, ServerId};
+use tandem_protocol::types::{KeySet, Member, ServerId};
 
 use super::shares::{ServerAllocation, ServerAllocations};
 use super::{Placement, PlacementPass};
@@ -20,12 +20,12 @@ use crate::effect::MetaEvent;
 use crate::replication;
 
 impl Placement {
-    /// The replication factor with `everywhere`: the number of servers that hold replicas. A full
-    /// server that has none does not count, so it deletes its stale replicas, and can then return.
+    /// The replication factor with `everywhere`: the number of servers that hold replicas. A nearly
+    /// full server that has none does not count, so that it deletes its stale replicas.
     pub(crate) fn replicas_everywhere(&self, state: ClusterStateRef) -> u16 {
         let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
         let is_kept_out =
-            |id| self.usage.level(id) >= SpaceLevel::Hard && state.ledger.replica_count(id) == 0;
+            |id| self.usage.level(id) >= SpaceLevel::High && state.ledger.replica_count(id) == 0;
         let servers = known.filter(|&id| !self.is_vacating(state, id) && !is_kept_out(id)).count();
         saturating_u16(servers).max(replication::write_floor(state.options, state.ledger))
     }
@@ -47,17 +47,20 @@ impl Placement {
         let mut short: Vec<_> = short.map(|row| row.set).collect();
         let mut shares = if short.is_empty() { return } else { self.shares(pass.state()) };
         short.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
+        let unfit = self.unfit_servers(pass);
+        let floor = usize::from(replication::write_floor(pass.cx.options, pass.cx.ledger));
         for set in short {
             while pass.cx.ledger.target(set).len() < replicas {
                 let ledger = &*pass.cx.ledger;
                 let target = ledger.target(set);
+                // Below the write floor, not even deletes succeed.
+                let may_join = |server| !unfit.contains(&server) || target.len() < floor;
                 let members = || ledger.configuration(set).into_iter().flat_map(|it| it.members());
                 let is_member =
                     |it: &ServerAllocation| members().any(|member| member.server == it.server);
                 let candidates = shares.all().iter().filter(|it| !target.contains(&it.server));
-                let may_receive = |it: &ServerAllocation| {
-                    shares.may_repair(it, set) && self.may_join(pass.state(), set, it.server)
-                };
+                let may_receive =
+                    |it: &ServerAllocation| shares.may_repair(it, set) && may_join(it.server);
                 let best =
                     candidates.filter(|it| is_member(it) || may_receive(it)).min_by_key(|it| {
                         (self.zones.conflicts(it.server, target), shares.burden(it, set))
@@ -66,7 +69,7 @@ impl Placement {
                     shares.add_replica(set, share.server, !is_member(&share));
                     Some(share.server)
                 } else {
-                    self.full_holder(pass, set)
+                    self.full_holder(pass, set, may_join)
                 };
                 let Some((server, row)) = server.zip(pass.cx.ledger.set_mut(set)) else { break };
                 row.target.push(server);
@@ -74,17 +77,33 @@ impl Placement {
         }
     }
 
-    /// With `everywhere`, a full server that returns would block all writes. It is needed only below
-    /// the write floor, where not even deletes succeed.
-    fn may_join(&self, state: ClusterStateRef, set: KeySet, server: ServerId) -> bool {
-        !replication::is_everywhere(state.options, state.ledger)
-            || !self.usage.may_be_full(state.now, server)
-            || state.ledger.target(set).len()
-                < replication::write_floor(state.options, state.ledger).into()
+    /// With `everywhere`, the servers that must not join a target, because they would become full
+    /// and block all writes. One that has no replica yet needs space for all key sets.
+    fn unfit_servers(&self, pass: &PlacementPass) -> BTreeSet<ServerId> {
+        let state = pass.state();
+        if !replication::is_everywhere(state.options, state.ledger) {
+            return BTreeSet::new();
+        }
+        let is_unfit = |member: &Member| {
+            let server = member.server;
+            let lacks = |&set: &KeySet| !pass.repair.may_have_data(state, set, *member);
+            let missing = state.ledger.key_sets().filter(lacks);
+            let is_empty = state.ledger.replica_count(server) == 0;
+            self.usage.is_awaited(state.now, server)
+                || self.usage.level(server) >= SpaceLevel::Hard
+                || is_empty && !self.usage.has_space_for(state, server, missing)
+        };
+        let available = state.ledger.server_ids().filter_map(|id| state.available(id));
+        available.filter(is_unfit).map(|member| member.server).collect()
     }
 
     /// A server that is short of space, but has the data of `set` and is not in its target.
-    fn full_holder(&self, pass: &PlacementPass, set: KeySet) -> Option<ServerId> {
+    fn full_holder(
+        &self,
+        pass: &PlacementPass,
+        set: KeySet,
+        may_join: impl Fn(ServerId) -> bool,
+    ) -> Option<ServerId> {
         let state = pass.state();
         let target = state.ledger.target(set);
         let is_member =
@@ -94,7 +113,7 @@ impl Placement {
             .server_ids()
             .filter(|&it| !target.contains(&it) && self.has_data(pass, set, it));
         holders
-            .filter(|&it| is_member(it) || self.may_join(state, set, it))
+            .filter(|&it| is_member(it) || may_join(it))
             .min_by_key(|&it| (!is_member(it), self.zones.conflicts(it, target)))
     }
 

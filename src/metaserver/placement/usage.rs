@@ -25,7 +25,7 @@ const ARRIVAL_DELAY: Span = Span::from_millis(5_000);
 const FULL_COOLDOWN: Span = Span::from_millis(600_000);
 
 /// A server that measures its space reports it within this time after its registration.
-const FIRST_REPORT_DELAY: Span = Span::from_millis(2_000);
+const FIRST_REPORT_DELAY: Span = Span::from_millis(10_000);
 
 /// A smaller replica counts as empty when sizes are balanced.
 const WEIGHT_MIN: u64 = 256 << 10;
@@ -180,10 +180,24 @@ impl ClusterSpaceUsage {
         self.space(server).map_or(SpaceLevel::Ok, |space| space.level)
     }
 
-    /// Whether `server` is full, or is about to report whether it is.
-    pub(super) fn may_be_full(&self, now: Time, server: ServerId) -> bool {
-        self.level(server) >= SpaceLevel::Hard
-            || self.awaited.get(&server).is_some_and(|&until| now < until)
+    /// Whether `server` has just registered, and is about to report its space.
+    pub(super) fn is_awaited(&self, now: Time, server: ServerId) -> bool {
+        self.awaited.get(&server).is_some_and(|&until| now < until)
+    }
+
+    /// Whether `server` stays below `space_high` with these key sets, as far as that is known.
+    pub(super) fn has_space_for(
+        &self,
+        state: ClusterStateRef,
+        server: ServerId,
+        sets: impl Iterator<Item = KeySet>,
+    ) -> bool {
+        self.space(server).is_none_or(|space| {
+            let sizes = sets.filter_map(|set| self.size_of(state.ledger, set));
+            let used = saturating_sum(sizes.map(DataSize::footprint).chain([space.used]));
+            let level = state.options.thresholds.level(used, space.capacity, SpaceLevel::High);
+            level.max(space.level) < SpaceLevel::High
+        })
     }
 
     /// The space of every server that has reported it.
@@ -263,16 +277,17 @@ impl ClusterSpaceUsage {
             / replicas.max(1)
     }
 
-    /// Whether `set` alone is known to fill `server` to `level`.
+    /// Whether `set` is known to fill `server` to `level`, together with `other_bytes`.
     pub(crate) fn would_reach(
         &self,
         state: ClusterStateRef,
         set: KeySet,
         server: ServerId,
+        other_bytes: u64,
         level: SpaceLevel,
     ) -> bool {
         self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
-            let used = space.used.saturating_add(size.footprint());
+            let used = saturating_sum([space.used, size.footprint(), other_bytes].into_iter());
             state.options.thresholds.level(used, space.capacity, level) >= level
         })
     }

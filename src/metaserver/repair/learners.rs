@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
 
 use super::batch::{BatchHeader, MessageBatch};
@@ -22,6 +23,10 @@ use crate::context::{ClusterStateRef, MetaContext};
 use crate::placement::Placement;
 use crate::retry::RetriedCommand;
 use crate::scheduler::ReconcileQueue;
+
+/// How long a stopping server waits for a learner that is down. It exits 5 s after that, within the
+/// ten seconds that container runtimes allow.
+const STOP_DOWNTIME_MAX: Span = Span::from_millis(4_000);
 use crate::state::Ledger;
 
 /// Why a key set wants a learner, the most urgent reason first.
@@ -71,13 +76,18 @@ impl Repair {
         let mut queue = ReplicaCopyQueue::default();
         let now = cx.now;
         let timing = &cx.options.timing;
+        let mut incoming: BTreeMap<ServerId, u64> = BTreeMap::new();
         for set in agenda.sets() {
             self.check_progress(cx.state(), placement, set);
             self.check_rejoin_deadline(cx.state(), set);
             self.cancel_abandoned_copies(cx.state(), placement, set, batch);
-            let learner = self.choose_learner(cx.state(), placement, set);
+            let learner = self.choose_learner(cx.state(), placement, set, &incoming);
             self.cancel_obsolete_copy(cx.state(), placement, set, learner, batch);
             let Some(learner) = learner else { continue };
+            if let Some(size) = placement.usage().size_of(cx.ledger, set) {
+                let bytes = incoming.entry(learner.server).or_default();
+                *bytes = bytes.saturating_add(size.footprint());
+            }
             let is_stalled = self.is_stalled(cx.state(), set, learner);
             let Some(command) = &mut self.epoch_mut(set).copy else {
                 queue.waiting.push((set, learner));
@@ -116,6 +126,7 @@ impl Repair {
         state: ClusterStateRef,
         placement: &Placement,
         set: KeySet,
+        incoming: &BTreeMap<ServerId, u64>,
     ) -> Option<Member> {
         let configuration = state.ledger.configuration(set)?;
         if !state.is_serving(set) || self.epoch(set).has_resigned {
@@ -143,7 +154,7 @@ impl Repair {
             // If all members are shutting down, another server has to hold the key set meanwhile.
             let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
                 && !configuration.members().any(|it| state.is_available(it));
-            needs_substitute.then(|| placement.substitute(state, self, set, configuration))?
+            needs_substitute.then(|| placement.substitute(state, self, set, incoming))?
         })
     }
 
@@ -167,8 +178,8 @@ impl Repair {
     }
 
     /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only
-    /// suspected keeps its copy. So does a full one in the target, until its deadline. A substitute
-    /// is cancelled when it is nearly full, before its own key sets would refuse writes.
+    /// suspected keeps its copy. So does a full one, until its deadline. A durable server that is
+    /// stopping neither waits for a learner that is down, nor fills a substitute.
     fn cancel_obsolete_copy(
         &mut self,
         state: ClusterStateRef,
@@ -182,11 +193,14 @@ impl Repair {
             return;
         };
         let ledger = state.ledger;
-        let may_substitute =
-            ledger.configuration(set).is_some_and(|it| ledger.is_leaving(it.primary.server))
-                && placement.usage().level(learner.server) < SpaceLevel::High;
-        let is_needed = may_substitute || ledger.target(set).contains(&learner.server);
-        let may_resume = is_needed && ledger.is_live(learner) && !ledger.is_leaving(learner.server);
+        let is_stopping =
+            ledger.configuration(set).is_some_and(|it| ledger.is_leaving(it.primary.server));
+        let may_exit = is_stopping && state.options.durable;
+        let is_filled = may_exit && placement.usage().level(learner.server) >= SpaceLevel::High;
+        let is_gone = may_exit && state.downtime(learner.server) >= STOP_DOWNTIME_MAX;
+        let is_needed = is_stopping && !is_filled || ledger.target(set).contains(&learner.server);
+        let may_resume =
+            is_needed && !is_gone && ledger.is_live(learner) && !ledger.is_leaving(learner.server);
         if wanted.is_some() || !may_resume || self.ran_out_of_space(state, set, learner) {
             self.epoch_mut(set).copy = None;
             batch.add_for_primary(state, set, |link| BatchHeader::CancelCopy { link, learner });

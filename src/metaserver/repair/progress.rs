@@ -193,9 +193,10 @@ impl Repair {
         let is_incomplete = state
             .report(learner, set)
             .is_some_and(|it| it.activity == ReplicaActivity::Learner { complete: false });
+        // A stopping server cannot wait for the copies of other servers (rule 9).
+        let may_wait = !self.links.is_cut(state, copy.pair()) && !ledger.is_leaving(copy.primary);
         let is_queued = self.links.has_progressed(now, copy.pair(), REPORT_VALIDITY)
-            || self.links.has_received(now, learner.server, REPORT_VALIDITY)
-                && !self.links.is_cut(state, copy.pair());
+            || may_wait && self.links.has_received(now, learner.server, REPORT_VALIDITY);
         let is_excused =
             is_incomplete && (is_queued || !self.progress_reporters.contains(&learner.server));
         if copy.is_catching_up(state, set) {
@@ -304,7 +305,7 @@ impl Repair {
         let usage = placement.usage();
         let is_full = usage.level(learner.server) >= SpaceLevel::Hard;
         if self.ran_out_of_space(state, set, learner) {
-            return is_full || usage.would_reach(state, set, learner.server, SpaceLevel::Hard);
+            return is_full || usage.would_reach(state, set, learner.server, 0, SpaceLevel::Hard);
         }
         is_full && !self.may_have_data(state, set, learner)
     }

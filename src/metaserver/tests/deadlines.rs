@@ -205,8 +205,8 @@ fn a_slow_copy_continues_until_it_stalls_or_exceeds_the_size() {
 }
 
 #[test]
-fn a_copy_may_wait_for_those_of_other_servers_unless_its_link_is_cut() {
-    for is_cut in [false, true] {
+fn a_copy_may_wait_for_those_of_other_servers_unless_it_is_cut_off_or_stopping() {
+    for (is_cut, is_stopping) in [(false, false), (true, false), (false, true)] {
         let mut cluster = MetaHarness::initialized(settings(3, 2, 1));
         for server in [1, 2] {
             cluster.fake(server).stalled_learners.insert(ServerId(3));
@@ -219,10 +219,13 @@ fn a_copy_may_wait_for_those_of_other_servers_unless_its_link_is_cut() {
             if is_cut {
                 let peer = cluster.member(3);
                 cluster.send(2, ToMeta::PeerUnreachable(peer));
+            } else if is_stopping {
+                cluster.send(2, ToMeta::Leaving);
             }
             cluster.run(SECOND);
         }
-        assert_eq!(obstacles(&cluster), Vec::from_iter(is_cut.then(|| stalled(2, 3))));
+        let expected = (is_cut || is_stopping).then(|| stalled(2, 3));
+        assert_eq!(obstacles(&cluster), Vec::from_iter(expected));
     }
 }
 
@@ -484,17 +487,23 @@ fn the_substitute_of_a_stopping_server_stays_the_same_while_its_copy_advances() 
 
 #[test]
 fn a_substitute_that_is_too_small_gives_way_to_a_server_with_space() {
-    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
-    cluster.kill(2);
-    cluster.fake(1).stalled_learners.insert(ServerId(3));
-    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
-    let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
-    cluster.send(3, ToMeta::Space(space));
-    cluster.send(1, ToMeta::Leaving);
-    cluster.run(SECOND);
-    cluster.start(ServerId(2));
-    cluster.run(SECOND.scaled(2, 1));
-    assert_eq!(holders(&mut cluster, 0), [2]);
+    for durable in [true, false] {
+        let mut cluster = MetaHarness::initialized(MetaOptions { durable, ..settings(3, 1, 1) });
+        cluster.kill(2);
+        cluster.fake(1).stalled_learners.insert(ServerId(3));
+        cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
+        let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
+        cluster.send(3, ToMeta::Space(space));
+        cluster.send(1, ToMeta::Leaving);
+        cluster.run(SECOND);
+        cluster.start(ServerId(2));
+        if !durable {
+            // It was the last resort, and keeps its copy until that has filled it.
+            report_level(&mut cluster, 3, SpaceLevel::High);
+        }
+        cluster.run(SECOND.scaled(2, 1));
+        assert_eq!(holders(&mut cluster, 0), [2], "durable: {durable}");
+    }
 }
 
 /// Runs for `span`. Returns the receivers of the commands to copy, and of their cancellations.
@@ -516,7 +525,7 @@ fn copy_commands(cluster: &mut MetaHarness, span: Span) -> (BTreeSet<u16>, BTree
 
 #[test]
 fn a_stopping_server_copies_nothing_to_a_server_that_it_would_fill() {
-    let mut cluster = MetaHarness::initialized(settings(2, 1, 1));
+    let mut cluster = MetaHarness::initialized(MetaOptions { durable: true, ..settings(2, 1, 1) });
     cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
     let space = SpaceUsage { used: 75 << 30, capacity: 100 << 30, ..Default::default() };
     cluster.send(2, ToMeta::Space(space));
@@ -527,8 +536,53 @@ fn a_stopping_server_copies_nothing_to_a_server_that_it_would_fill() {
 }
 
 #[test]
+fn only_an_in_memory_server_copies_more_key_sets_than_fit_below_space_high() {
+    for (durable, expected) in [(true, 2), (false, 4)] {
+        let mut cluster = MetaHarness::initialized(MetaOptions { durable, ..settings(2, 8, 1) });
+        let own = Vec::from_iter((0..8).filter(|&set| holders(&mut cluster, set) == [1]));
+        let size = DataSize { keys: 1, bytes: 3 << 30 };
+        cluster.send(1, ToMeta::SetSizes(own.iter().map(|&set| (KeySet(set), size)).collect()));
+        let space = SpaceUsage { used: 81 << 30, capacity: 100 << 30, ..Default::default() };
+        cluster.send(2, ToMeta::Space(space));
+        cluster.fake(1).stalled_learners.insert(ServerId(2));
+        cluster.send(1, ToMeta::Leaving);
+        cluster.run(SECOND.scaled(5, 1));
+        let shortages = cluster.meta.overview(cluster.now).shortages;
+        let copied = shortages.iter().filter(|it| it.server == ServerId(2)).flat_map(|it| &it.sets);
+        assert_eq!((own.len(), copied.count()), (4, expected), "durable: {durable}");
+    }
+}
+
+#[test]
+fn a_server_joins_key_sets_on_all_servers_only_if_all_of_them_fit() {
+    let options = MetaOptions { durable: true, everywhere: true, ..settings(3, 4, 3) };
+    let mut cluster = MetaHarness::initialized(options);
+    cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: true });
+    cluster.run(SECOND.scaled(15, 1));
+    let sizes = (0..4).map(|set| (KeySet(set), DataSize { keys: 1, bytes: 30 << 30 }));
+    cluster.send(1, ToMeta::SetSizes(sizes.collect()));
+    for (capacity, expected) in [(100 << 30, 0), (200 << 30, 4)] {
+        cluster.send(3, ToMeta::Space(SpaceUsage { capacity, ..Default::default() }));
+        cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: false });
+        cluster.run(SECOND.scaled(15, 1));
+        assert_eq!((0..4).filter(|&set| holders(&mut cluster, set).contains(&3)).count(), expected);
+    }
+}
+
+#[test]
+fn a_stopping_server_does_not_wait_for_a_receiver_that_stays_down() {
+    let mut cluster = MetaHarness::initialized(MetaOptions { durable: true, ..settings(2, 1, 1) });
+    cluster.fake(1).stalled_learners.insert(ServerId(2));
+    cluster.send(1, ToMeta::Leaving);
+    cluster.run(SECOND);
+    cluster.fake(2).up = false;
+    assert_eq!(copy_commands(&mut cluster, SECOND.scaled(3, 1)).1, [].into(), "it may return");
+    assert_eq!(copy_commands(&mut cluster, SECOND.scaled(2, 1)).1, [2].into());
+}
+
+#[test]
 fn a_substitute_that_fills_up_loses_its_copy_and_is_not_tried_again() {
-    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
+    let mut cluster = MetaHarness::initialized(MetaOptions { durable: true, ..settings(3, 1, 1) });
     for server in [2, 3] {
         report_level(&mut cluster, server, SpaceLevel::Ok);
         cluster.fake(1).stalled_learners.insert(ServerId(server));
@@ -600,7 +654,7 @@ fn a_restarted_server_joins_key_sets_on_all_servers_only_if_it_is_not_full() {
         if let Some(level) = level {
             report_level(&mut cluster, 3, level);
         }
-        cluster.run(SECOND.scaled(10, 1));
+        cluster.run(SECOND.scaled(15, 1));
         assert_eq!(holders(&mut cluster, 0), expected, "{level:?}");
         assert!(cluster.is_redundant(), "only then can a full server delete its stale replicas");
     }
