@@ -4,8 +4,6 @@
 //! not if another client has changed its entries.
 //! Method: limit the rate of the uploader's link, and write to the incomplete key meanwhile.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use tandem::client::Session;
 use tandem_backup::{CollectionUpload, UploadError};
@@ -38,7 +36,7 @@ async fn length(session: &Session, key: &Key) -> u64 {
     }
 }
 
-/// Uploads a list while another client applies `step` to it. `check` gets the result and the length.
+/// Uploads a list while another client applies `step` to it. `check` also gets the length.
 fn upload_beside(step: impl FnOnce(Key) -> Step, check: impl FnOnce(Result<bool, String>, u64)) {
     run(Settings::new(1), async |world| {
         let (uploader, other) = (world.client(0), world.client(1));
@@ -56,9 +54,7 @@ fn upload_beside(step: impl FnOnce(Key) -> Step, check: impl FnOnce(Result<bool,
             before_write: &|_| Ok(()),
         };
         let interfere = async {
-            while length(&other, &key).await == 0 {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+            while length(&other, &key).await == 0 {}
             let batch = Batch { conditions: Vec::new(), steps: vec![step(key.clone())] };
             other.engine().execute_batch(batch).await.expect("the cluster is healthy");
             assert!(length(&other, &key).await < ELEMENTS, "the upload is still running");

@@ -23,11 +23,11 @@ use crate::context::{ClusterStateRef, MetaContext};
 use crate::placement::Placement;
 use crate::retry::RetriedCommand;
 use crate::scheduler::ReconcileQueue;
+use crate::state::Ledger;
 
 /// How long a stopping server waits for a learner that is down. It exits 5 s after that, within the
 /// ten seconds that container runtimes allow.
 const STOP_DOWNTIME_MAX: Span = Span::from_millis(4_000);
-use crate::state::Ledger;
 
 /// Why a key set wants a learner, the most urgent reason first.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]

@@ -34,8 +34,8 @@ impl ResyncChunkQueue {
         self.notify.notify_one();
     }
 
-    /// A new attempt of the resync of `set` starts. On a slow link, its chunks would time out behind
-    /// those of the last attempt, which the learner ignores.
+    /// A new attempt of the resync of `set` starts. On a slow link, its chunks would time out
+    /// behind those of the last attempt, which the learner ignores.
     pub fn discard(&mut self, set: KeySet) {
         self.waiting.retain(|(queued, _)| *queued != set);
     }
