@@ -126,14 +126,25 @@ impl RandomDriver<'_> {
 }
 
 /// The members that an incremental resync can restore. A disk that has lost writes may be older
-/// than the primary's change log, and then needs a full copy (rule 5).
+/// than the primary's change log, and then needs a full copy (rule 5). So does a new member that
+/// stopped before it received the entry that identifies its history.
 fn holders(world: &World, set: KeySet, configuration: &Configuration) -> Vec<ServerId> {
     let has_lost_writes = |member: Member| {
         let disk = world.servers.get(&member.server).and_then(|it| it.server_disk.as_ref());
         disk.is_some_and(|it| it.has_lost_writes_of(member.incarnation))
     };
+    let is_unidentified = |member: Member| {
+        let disk = world.servers.get(&member.server).and_then(|it| it.server_disk.as_ref());
+        let mut replicas = disk.into_iter().flat_map(|it| it.recovered_replica());
+        replicas.find(|it| it.set == set).is_some_and(|it| {
+            it.committed.0 > 0 && it.committed_epoch.0 == 0 && it.window.is_empty()
+        })
+    };
+    let is_stopped = |member: Member| world.running(member.server).is_none();
     let with_data = world.members_with_data(set, configuration);
-    let intact = configuration.members().filter(|&it| !has_lost_writes(it));
+    let intact = configuration
+        .members()
+        .filter(|&it| !(has_lost_writes(it) || is_stopped(it) && is_unidentified(it)));
     intact.map(|it| it.server).filter(|it| with_data.contains(it)).collect()
 }
 
