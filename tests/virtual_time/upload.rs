@@ -1,7 +1,7 @@
 //! The upload of a collection that takes several writes.
 //!
 //! Goal: it continues if only the key's revision is not the expected one, as after a failover, but
-//! not if another client has changed its entries.
+//! not if another client has changed its entries, metadata or TTL.
 //! Method: limit the rate of the uploader's link, and write to the incomplete key meanwhile.
 
 use bytes::Bytes;
@@ -20,12 +20,28 @@ use super::world::{Settings, run};
 /// Several chunks.
 const ELEMENTS: u64 = 40_000;
 
-fn append(count: u64) -> Operation {
+const HOUR_MS: u64 = 3_600_000;
+
+const KEY: &str = "list";
+
+fn append(count: u64, metadata: &'static [u8]) -> Operation {
     let entry =
         |number: u64| (0, TreeEntry { key: Bytes::new(), value: number.to_string().into() });
     let entries = (0..count).map(entry).collect();
-    let chunk = RawChunk { kind: ValueKind::List, metadata: Bytes::new(), entries };
+    let chunk = RawChunk { kind: ValueKind::List, metadata: Bytes::from_static(metadata), entries };
     Operation::Raw(RawOperation::Append(chunk))
+}
+
+fn append_step(count: u64, metadata: &'static [u8]) -> Step {
+    Step::collection(KEY.into(), &append(count, metadata))
+}
+
+fn update(action: Action) -> Step {
+    Step::update(KEY.into(), Update { only: Only::Always, action }, Value::new())
+}
+
+fn expire(ttl_ms: u64) -> Step {
+    update(Action::Expire(Ttl::Milliseconds(ttl_ms), When::Always))
 }
 
 async fn length(session: &Session, key: &Key) -> u64 {
@@ -36,52 +52,58 @@ async fn length(session: &Session, key: &Key) -> u64 {
     }
 }
 
-/// Uploads a list while another client applies `step` to it. `check` also gets the length.
-fn upload_beside(step: impl FnOnce(Key) -> Step, check: impl FnOnce(Result<bool, String>, u64)) {
+/// Uploads a list while another client applies `step` to it. Also returns the final length.
+fn upload_beside(ttl_ms: Option<u64>, step: Step) -> (Result<bool, String>, u64) {
+    let mut outcome = None;
     run(Settings::new(1), async |world| {
         let (uploader, other) = (world.client(0), world.client(1));
         until_healthy(&other).await;
         world.net.limit_rate(Node::Client(ClientId(0)), 200_000);
         let mut list = LocalCollection::new(usize::MAX);
-        list.execute(&append(ELEMENTS)).expect("a valid list");
-        let (key, other) = (Key::from("list"), other.session());
+        list.execute(&append(ELEMENTS, b"")).expect("a valid list");
+        let (key, other) = (Key::from(KEY), other.session());
         let upload = CollectionUpload {
             session: &uploader.session(),
             key: &key,
             collection: &list.view().expect("it has elements"),
-            ttl_ms: &|| None,
+            ttl_ms: &|| ttl_ms,
             field_delay_ms: &|| 0,
             before_write: &|_| Ok(()),
         };
         let interfere = async {
             while length(&other, &key).await == 0 {}
-            let batch = Batch { conditions: Vec::new(), steps: vec![step(key.clone())] };
+            let batch = Batch { conditions: Vec::new(), steps: vec![step] };
             other.engine().execute_batch(batch).await.expect("the cluster is healthy");
             assert!(length(&other, &key).await < ELEMENTS, "the upload is still running");
         };
         let (result, ()) = tokio::join!(upload.run(Only::Always), interfere);
         let result = result.map_err(|error| UploadError::into_cause(error).message);
-        check(result, length(&other, &key).await);
+        outcome = Some((result, length(&other, &key).await));
     });
+    outcome.expect("the world has run")
 }
 
 #[test]
-fn an_upload_continues_from_an_unknown_revision_of_its_own_entries() {
-    let action = Action::Expire(Ttl::Milliseconds(3_600_000), When::Always);
-    upload_beside(
-        |key| Step::update(key, Update { only: Only::Always, action }, Value::new()),
-        |result, length| assert_eq!((result, length), (Ok(true), ELEMENTS)),
-    );
+fn an_upload_continues_from_an_unknown_revision_of_its_own_writes() {
+    let steps = [(Some(HOUR_MS), expire(HOUR_MS)), (None, append_step(0, b""))];
+    for (ttl_ms, step) in steps {
+        assert_eq!(upload_beside(ttl_ms, step), (Ok(true), ELEMENTS), "{ttl_ms:?}");
+    }
 }
 
 #[test]
-fn an_upload_fails_and_keeps_the_key_if_another_client_has_added_an_entry() {
-    upload_beside(
-        |key| Step::collection(key, &append(1)),
-        |result, length| {
-            let message = result.expect_err("the key has a foreign entry");
-            assert!(message.contains("another client changed it"), "{message}");
-            assert!((1..ELEMENTS).contains(&length), "{length}");
-        },
-    );
+fn an_upload_fails_and_keeps_the_key_if_another_client_has_changed_it() {
+    for (change, ttl_ms, step) in [
+        ("an entry", None, append_step(1, b"")),
+        ("metadata", None, append_step(0, b"other")),
+        ("a new TTL", None, expire(HOUR_MS)),
+        ("a shorter TTL", Some(2 * HOUR_MS), expire(HOUR_MS)),
+        ("a longer TTL", Some(HOUR_MS), expire(2 * HOUR_MS)),
+        ("no TTL", Some(HOUR_MS), update(Action::Expire(Ttl::Endless, When::Always))),
+    ] {
+        let (result, length) = upload_beside(ttl_ms, step);
+        let message = result.expect_err(change);
+        assert!(message.contains("another client changed it"), "{change}: {message}");
+        assert!((1..ELEMENTS).contains(&length), "{change}: {length}");
+    }
 }

@@ -22,9 +22,10 @@ use tandem_protocol::message::{
     Action, Batch, Command, Condition, Only, Reply, Step, StepResult, Ttl, Update, When,
 };
 use tandem_protocol::text;
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, Revision, Value};
 
-use super::download::{Downloaded, download};
+use super::download::{Downloaded, DownloadedVersion, download};
 use super::local::CollectionView;
 use crate::{BackupError, BackupErrorKind};
 
@@ -76,6 +77,28 @@ struct DeadlineChunks {
     delay_ms: Option<i64>,
 }
 
+/// The TTL that the first write sets.
+#[derive(Clone, Copy)]
+struct InitialTtl {
+    ttl_ms: Option<u64>,
+    sent_at: Time,
+}
+
+impl InitialTtl {
+    /// The least that can remain of it.
+    fn remaining_ms_min(self) -> Option<u64> {
+        let age_ms = clock::now().since(self.sent_at).as_millis() + CLOCK_TOLERANCE_MS;
+        self.ttl_ms.map(|it| it.saturating_sub(age_ms))
+    }
+
+    /// Whether `version` still has this TTL, as far as the clocks can tell.
+    fn is_kept_by(self, version: DownloadedVersion) -> bool {
+        let remaining_ms_max = self.ttl_ms.map(|it| it.saturating_add(CLOCK_TOLERANCE_MS));
+        version.lease.is_none()
+            && (self.remaining_ms_min()..=remaining_ms_max).contains(&version.ttl_ms)
+    }
+}
+
 impl CollectionUpload<'_> {
     /// Returns false, and writes nothing, if `only` does not hold.
     pub async fn run(&self, only: Only) -> Result<bool, UploadError> {
@@ -87,10 +110,10 @@ impl CollectionUpload<'_> {
         let delete = (only != Only::Absent).then(|| self.update(Action::Delete, Value::new()));
         self.wait(RawCursor::default(), &chunk, &mut deadlines).map_err(UploadError::Cancelled)?;
         let append = self.append_step(chunk, deadlines.as_ref())?;
-        let ttl_ms = (self.ttl_ms)();
-        let sent_at = clock::now();
-        let expire = ttl_ms.map(|it| Action::Expire(Ttl::Milliseconds(it.max(1)), When::Always));
-        let expire = expire.map(|action| self.update(action, Value::new()));
+        let ttl = InitialTtl { ttl_ms: (self.ttl_ms)(), sent_at: clock::now() };
+        let expire = ttl.ttl_ms.map(|it| {
+            self.update(Action::Expire(Ttl::Milliseconds(it.max(1)), When::Always), Value::new())
+        });
         let steps = delete.into_iter().chain([append]).chain(expire).collect();
         let mut revision = match self.write(only, steps).await {
             Ok(Some(revision)) => revision,
@@ -100,11 +123,10 @@ impl CollectionUpload<'_> {
             }
             Err(failure) => return Err(failure.into()),
         };
-        let failure = match self.append(next, &mut revision, deadlines).await {
+        let failure = match self.append(next, &mut revision, ttl, deadlines).await {
             Ok(true) => return Ok(true),
             Ok(false) => {
-                let age_ms = clock::now().since(sent_at).as_millis() + CLOCK_TOLERANCE_MS;
-                if ttl_ms.is_some_and(|it| it <= age_ms) && self.is_absent().await {
+                if ttl.remaining_ms_min() == Some(0) && self.is_absent().await {
                     // The key has expired, as the complete collection would have.
                     return Ok(true);
                 }
@@ -141,11 +163,12 @@ impl CollectionUpload<'_> {
     }
 
     /// Writes the chunks from `cursor` on. `revision` is that of the last acknowledged write.
-    /// Returns false if another client has changed the entries.
+    /// Returns false if another client has changed the key.
     async fn append(
         &self,
         mut cursor: Option<RawCursor>,
         revision: &mut Revision,
+        ttl: InitialTtl,
         mut deadlines: Option<DeadlineChunks>,
     ) -> Result<bool, BackupError> {
         while let Some(from) = cursor {
@@ -155,7 +178,8 @@ impl CollectionUpload<'_> {
             let mut written = self.write(Only::Revision(*revision), steps.clone()).await?;
             // A large write does not learn its revision if a failover follows its commit (rule 61).
             if written.is_none()
-                && let Some(current) = self.revision_if_intact(from, deadlines.as_ref()).await?
+                && let Some(current) =
+                    self.revision_if_intact(from, ttl, deadlines.as_ref()).await?
             {
                 *revision = current;
                 written = self.write(Only::Revision(current), steps).await?;
@@ -166,17 +190,18 @@ impl CollectionUpload<'_> {
         Ok(true)
     }
 
-    /// The key's revision, if the key has exactly the entries that were written before `end`.
+    /// The key's revision, if the key has exactly what was written before `end`.
     async fn revision_if_intact(
         &self,
         end: RawCursor,
+        ttl: InitialTtl,
         deadlines: Option<&DeadlineChunks>,
     ) -> Result<Option<Revision>, BackupError> {
         let Downloaded::Collection(stored, version) = download(self.session, self.key).await?
         else {
             return Ok(None);
         };
-        let Some(stored) = stored.view().filter(|it| it.kind == self.collection.kind) else {
+        let Some(stored) = stored.view().filter(|_| ttl.is_kept_by(version)) else {
             return Ok(None);
         };
         // The boundaries of chunks depend only on the entries.
@@ -184,8 +209,9 @@ impl CollectionUpload<'_> {
         loop {
             let (written, next) = self.chunk(from)?;
             let written = self.with_delayed_deadlines(written, deadlines)?;
-            let Ok((found, found_next)) = stored.chunk(from) else { return Ok(None) };
-            if found.entries != written.entries {
+            let (found, found_next) =
+                stored.chunk(from).map_err(|error| self.refused(&format!("its copy {error}")))?;
+            if found != written {
                 return Ok(None);
             }
             match next.filter(|&next| next != end) {
