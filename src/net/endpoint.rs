@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Incoming, ValidationTokenConfig};
+use quinn::{ConnectionError, Incoming, ValidationTokenConfig};
 use tandem_protocol::identity::{Identity, IdentityRole, NODE_NAME};
 use tandem_protocol::message::{Hello, HelloAck, LinkPurpose};
 use tandem_protocol::wire::{HelloRefusal, Limits};
@@ -313,6 +313,7 @@ impl QuicEndpoint {
             .server_config(rejections.clone())
             .map_err(|error| error.to_string())
             .and_then(|tls| QuicServerConfig::try_from(tls).map_err(|error| error.to_string()))
+            .map_err(HandshakeError::NotStarted)
             .and_then(|tls| {
                 let mut config = self.accepted.clone();
                 config.crypto = Arc::new(tls);
@@ -321,11 +322,14 @@ impl QuicEndpoint {
                 let path =
                     ConnectionProfile { remote, client, mode, streams: 1, keep_alive: !client };
                 config.transport_config(path.settings(&self.options));
-                incoming.accept_with(Arc::new(config)).map_err(|error| error.to_string())
+                incoming.accept_with(Arc::new(config)).map_err(accept_failure)
             });
         let connecting = match started {
             Ok(connecting) => connecting,
-            Err(message) => return log.on_failed(remote, &HandshakeError::NotStarted(message)),
+            Err(error) => {
+                log.on_failed(remote, &error);
+                return acceptor.on_failed(&error);
+            }
         };
         let (live, options) = (self.credentials.clone(), self.options.clone());
         tokio::task::spawn_local(async move {
@@ -391,6 +395,17 @@ fn can_reach(own: SocketAddr, remote: SocketAddr) -> bool {
 fn remote_of(incoming: &Incoming) -> SocketAddr {
     let remote = incoming.remote_address();
     SocketAddr::new(remote.ip().to_canonical(), remote.port())
+}
+
+/// A delayed packet of a handshake that has ended looks like a new attempt. It cannot be decrypted,
+/// because the keys derive from the connection ID of the first packet.
+fn accept_failure(error: ConnectionError) -> HandshakeError {
+    match error {
+        ConnectionError::TransportError(it) if it.reason == "authentication failed" => {
+            HandshakeError::Abandoned
+        }
+        error => HandshakeError::NotStarted(error.to_string()),
+    }
 }
 
 /// A rate-limited log of failed handshakes.

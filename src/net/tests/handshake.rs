@@ -112,6 +112,48 @@ fn a_dial_that_times_out_is_reported_as_abandoned() {
     });
 }
 
+/// Dials `first` through a relay, which sends to `second` once `first` has replied.
+async fn dial_and_switch(dialler: &QuicEndpoint, first: SocketAddr, second: SocketAddr) {
+    let relay = tokio::net::UdpSocket::bind(loopback()).await.expect("a free port");
+    let address = relay.local_addr().expect("a bound socket");
+    let client = dialler.address().expect("a bound socket");
+    let forward = async {
+        let (mut datagram, mut target) = (vec![0; 1 << 16], first);
+        while let Ok((length, from)) = relay.recv_from(&mut datagram).await {
+            let to = if from == client { target } else { client };
+            if from == first {
+                target = second;
+            }
+            if from != second {
+                relay.send_to(&datagram[..length], to).await.expect("loopback works");
+            }
+        }
+    };
+    let server = identity(SERVER_1);
+    tokio::select! {
+        biased;
+        _ = dialler.dial(address, &server, hello()) => {}
+        () = forward => {}
+    }
+}
+
+#[test]
+fn a_late_packet_of_an_unknown_handshake_is_reported_as_abandoned() {
+    on_one_thread(async {
+        let authority = TestCa::new("demo");
+        let handshake_timeout = Duration::from_millis(300);
+        let options = EndpointOptions { handshake_timeout, ..EndpointOptions::default() };
+        let [first, mut second] =
+            [(); 2].map(|()| listen(authority.credentials(SERVER_1), options.clone()));
+        let dialler = dialler(authority.credentials(SERVER_2), options);
+        // Three in four such packets are dropped earlier, because their headers look invalid.
+        while second.failures.is_empty() {
+            dial_and_switch(&dialler, first.address, second.address).await;
+        }
+        assert_eq!(second.failures.recv().await, Some(HandshakeError::Abandoned));
+    });
+}
+
 #[test]
 fn the_hybrid_key_exchange_is_negotiated() {
     let authority = TestCa::new("demo");
