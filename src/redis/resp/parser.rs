@@ -31,8 +31,11 @@ const KEPT_ARGS_MAX: usize = 4_096;
 /// An oversized argument up to this length is skipped. A longer one is a protocol error.
 const SKIPPED_BYTES_MAX: usize = 512 << 20;
 
-/// The maximum length of an inline command.
+/// The maximum length of a line, such as an inline command.
 const LINE_BYTES_MAX: usize = 64 << 10;
+
+/// Longer than any valid number.
+const NUMBER_BYTES_MAX: usize = 32;
 
 /// The limits before authentication.
 const UNAUTHENTICATED_ARGS_MAX: usize = 10;
@@ -203,17 +206,18 @@ impl RequestParser {
     /// Parses the length after the type byte at `at`. Also returns the offset of the next line.
     fn number(&self, at: usize, message: &str) -> Result<Option<(i64, usize)>, ProtocolError> {
         let line = &self.received[at + 1..];
-        // Longer than any valid number.
-        let window = &line[..line.len().min(32)];
+        // Like Redis, this reads a whole line before it refuses one.
+        let window = &line[..line.len().min(LINE_BYTES_MAX)];
         let Some(end) = window.iter().position(|&it| it == b'\r') else {
-            return if window.len() < 32 { Ok(None) } else { Err(protocol_error(message)) };
+            let is_long = window.len() == LINE_BYTES_MAX;
+            return if is_long { Err(protocol_error(message)) } else { Ok(None) };
         };
         if line.len() < end + 2 {
             return Ok(None);
         }
         let number = std::str::from_utf8(&line[..end]).ok().and_then(|it| it.parse().ok());
-        let number =
-            number.filter(|_| line[end + 1] == b'\n').ok_or_else(|| protocol_error(message))?;
+        let is_valid = end < NUMBER_BYTES_MAX && line[end + 1] == b'\n';
+        let number = number.filter(|_| is_valid).ok_or_else(|| protocol_error(message))?;
         Ok(Some((number, at + 1 + end + 2)))
     }
 
@@ -403,6 +407,16 @@ mod tests {
         let arg = [&b"$900\r\n"[..], &[b'x'; 900], b"\r\n"].concat();
         let many = [&b"*12\r\n"[..], &arg.repeat(12)].concat();
         assert!(all(&many).is_err_and(|it| it.0.contains("limit of 10000 bytes")));
+    }
+
+    #[test]
+    fn a_length_is_refused_only_at_the_end_of_its_line() {
+        for start in [&b"*"[..], b"*1\r\n$"] {
+            let sent = |digits, end: &[u8]| all(&[start, &vec![b'0'; digits], end].concat());
+            assert_eq!(sent(LINE_BYTES_MAX - 1, b""), Ok(vec![]));
+            assert!(sent(LINE_BYTES_MAX, b"").is_err());
+            assert!(sent(NUMBER_BYTES_MAX, b"\r\n").is_err());
+        }
     }
 
     #[test]
