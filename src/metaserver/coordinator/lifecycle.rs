@@ -189,9 +189,6 @@ impl MetaServer {
                 let has_data = admission == RegistrationDecision::WithData;
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
-                } else if self.ledger.cluster().initialized {
-                    self.repair.on_data_lost(admitted.registration.server);
-                    self.placement.on_data_lost(admitted.registration.server);
                 }
                 let member =
                     self.register(now, link, admitted.registration, has_data, &admitted.lost);
@@ -217,6 +214,10 @@ impl MetaServer {
             self.apply_changed_settings();
         }
         let server = registration.server;
+        if !has_data && self.ledger.cluster().initialized {
+            self.repair.on_data_lost(server);
+            self.placement.on_data_lost(server);
+        }
         if self.registry.join(&mut self.ledger, server) {
             self.on_server_list_changed();
         }

@@ -82,7 +82,7 @@ impl Placement {
         repair: &Repair,
         is_dry_run: bool,
     ) -> ClusterAnswer {
-        let copies = self.replicas_everywhere(cx.state());
+        let copies = self.replicas_everywhere(cx.state(), repair);
         if !cx.ledger.cluster().initialized {
             ClusterAnswer::Refused(ClusterRefusal::Unborn)
         } else if replication::is_autoscaling(cx.ledger) {

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `creation` | the cluster is new |
 //! | `targets` | the replication factor changes, or a server must be vacated |
+//! | `everywhere` | every server should hold every key set, and one joins or leaves |
 //! | `returns` | a server returns with its data soon after it was replaced |
 //! | `second_choice` | a copy or a handover has missed its deadline |
 //! | `offload` | a server is nearly full |
@@ -29,6 +30,7 @@ mod commands;
 mod counts;
 mod creation;
 mod dry_run;
+mod everywhere;
 mod load;
 mod major;
 mod namespaces;
@@ -214,22 +216,29 @@ impl Placement {
         let current = repair.running_substitute(state, set);
         let started = state.detector.shutdown(configuration.primary.server).map(|it| it.started);
         let is_new = |it: &Member| configuration.members().all(|member| member.server != it.server);
-        let has_space = |&member: &Member| {
-            let server = member.server;
-            // A server that a copy has filled deletes that copy, and would be chosen again forever.
-            let was_filled = started.is_some() && self.usage.last_filled(server) >= started;
-            let others = incoming.get(&server).copied().unwrap_or(0);
-            let fits = Some(server) == current
+        let stays_below = |member: Member, limit| {
+            let others = incoming.get(&member.server).copied().unwrap_or(0);
+            Some(member.server) == current
                 || repair.may_have_data(state, set, member)
-                || !self.usage.would_reach(state, set, server, others, SpaceLevel::High);
-            fits && (!was_filled || planted(Mutant::FilledSubstituteRetried))
+                || !self.usage.would_reach(state, set, member.server, others, limit)
         };
-        // A durable server can exit with its replicas. In memory, any attempt is better than that.
-        let candidates = self.receivers(state).filter(is_new);
-        candidates.filter(|it| has_space(it) || !state.options.durable).min_by_key(|it| {
+        // A server that a copy has filled deletes that copy, and would be chosen again forever.
+        let was_filled = |server| {
+            started.is_some()
+                && self.usage.last_filled(server) >= started
+                && !planted(Mutant::FilledSubstituteRetried)
+        };
+        // A durable server can exit with its replicas. One in memory would lose them.
+        let is_durable = state.options.durable;
+        let limit = if is_durable { SpaceLevel::High } else { SpaceLevel::Hard };
+        let candidates = self.receivers(state, limit).filter(is_new);
+        let has_space =
+            |it: &Member| stays_below(*it, limit) && !(is_durable && was_filled(it.server));
+        candidates.filter(has_space).min_by_key(|&it| {
             let has_stalled = !self.stalls.allows(state.ledger, set, it.server);
+            let is_tight = !stays_below(it, SpaceLevel::High);
             let replicas = state.ledger.replica_count(it.server);
-            (!has_space(it), has_stalled, Some(it.server) != current, replicas, it.server)
+            (has_stalled, Some(it.server) != current, is_tight, replicas, it.server)
         })
     }
 
@@ -247,16 +256,19 @@ impl Placement {
         state.is_eligible(server) && !self.scaler.is_spare(server)
     }
 
-    /// The available, active servers that have space for new replicas.
-    fn receivers(&self, state: ClusterStateRef) -> impl Iterator<Item = Member> {
+    /// The available, active servers whose space is below `limit`. An empty one must be connected.
+    fn receivers(&self, state: ClusterStateRef, limit: SpaceLevel) -> impl Iterator<Item = Member> {
         let accepts = move |&id: &ServerId| {
-            self.is_active(state, id) && self.usage.level(id) < SpaceLevel::High
+            self.is_active(state, id)
+                && self.usage.level(id) < limit
+                && (state.connected(id).is_some() || state.ledger.replica_count(id) > 0)
         };
         state.ledger.server_ids().filter(accepts).filter_map(move |id| state.available(id))
     }
 
     fn shares(&self, state: ClusterStateRef) -> ServerAllocations {
-        ServerAllocations::new(state, &self.usage, self.receivers(state).map(|it| it.server))
+        let receivers = self.receivers(state, SpaceLevel::High).map(|it| it.server);
+        ServerAllocations::new(state, &self.usage, receivers)
     }
 
     /// Logs a decision, and keeps it for `status`. A repeated dry-run decision is skipped.

@@ -11,34 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{KeySet, Member, ServerId};
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::shares::{ServerAllocation, ServerAllocations};
 use super::{Placement, PlacementPass};
-use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
+use crate::context::MetaContext;
 use crate::effect::MetaEvent;
 use crate::replication;
 
 impl Placement {
-    /// The replication factor with `everywhere`: the number of servers that hold replicas. A nearly
-    /// full server that has none does not count, so that it deletes its stale replicas.
-    pub(crate) fn replicas_everywhere(&self, state: ClusterStateRef) -> u16 {
-        let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
-        let is_kept_out =
-            |id| self.usage.level(id) >= SpaceLevel::High && state.ledger.replica_count(id) == 0;
-        let servers = known.filter(|&id| !self.is_vacating(state, id) && !is_kept_out(id)).count();
-        saturating_u16(servers).max(replication::write_floor(state.options, state.ledger))
-    }
-
-    pub(super) fn match_replicas_to_servers(&self, pass: &mut PlacementPass) {
-        let state = pass.state();
-        let replicas = self.replicas_everywhere(state);
-        if state.ledger.cluster().replicas != replicas {
-            pass.cx.ledger.cluster_mut().replicas = replicas;
-            pass.sweep();
-        }
-    }
-
     /// Extends short targets with the servers that hold the least and have enough space, or else
     /// with full servers that have the data.
     pub(super) fn grow_targets(&self, pass: &mut PlacementPass) {
@@ -75,26 +56,6 @@ impl Placement {
                 row.target.push(server);
             }
         }
-    }
-
-    /// With `everywhere`, the servers that must not join a target, because they would become full
-    /// and block all writes. One that has no replica yet needs space for all key sets.
-    fn unfit_servers(&self, pass: &PlacementPass) -> BTreeSet<ServerId> {
-        let state = pass.state();
-        if !replication::is_everywhere(state.options, state.ledger) {
-            return BTreeSet::new();
-        }
-        let is_unfit = |member: &Member| {
-            let server = member.server;
-            let lacks = |&set: &KeySet| !pass.repair.may_have_data(state, set, *member);
-            let missing = state.ledger.key_sets().filter(lacks);
-            let is_empty = state.ledger.replica_count(server) == 0;
-            self.usage.is_awaited(state.now, server)
-                || self.usage.level(server) >= SpaceLevel::Hard
-                || is_empty && !self.usage.has_space_for(state, server, missing)
-        };
-        let available = state.ledger.server_ids().filter_map(|id| state.available(id));
-        available.filter(is_unfit).map(|member| member.server).collect()
     }
 
     /// A server that is short of space, but has the data of `set` and is not in its target.
@@ -141,8 +102,14 @@ impl Placement {
                 row.target.remove(index);
             }
         }
-        let long = pass.rows().filter(|row| row.target.len() > replicas).map(|row| row.set);
-        let long: Vec<_> = long.filter(|&set| pass.is_settled(set)).collect();
+        // With `everywhere`, a vacating server is the one to drop: see `reassign_in`.
+        let state = pass.state();
+        let is_reassigned = |row: &SetRow| {
+            replication::is_everywhere(state.options, state.ledger)
+                && row.target.iter().any(|&server| self.is_vacating(state, server))
+        };
+        let long = pass.rows().filter(|row| row.target.len() > replicas && !is_reassigned(row));
+        let long: Vec<_> = long.map(|row| row.set).filter(|&set| pass.is_settled(set)).collect();
         if long.is_empty() {
             return;
         }

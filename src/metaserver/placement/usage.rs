@@ -40,6 +40,8 @@ pub(crate) struct ClusterSpaceUsage {
     /// Until when placement waits for the first report of each server.
     awaited: BTreeMap<ServerId, Time>,
     sizes: BTreeMap<KeySet, ReportedSize>,
+    /// The last footprint of each current or former member.
+    held: BTreeMap<(KeySet, ServerId), u64>,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -150,6 +152,8 @@ impl ClusterSpaceUsage {
             let has_primary_reported = self.sizes.get(&set).is_some_and(|it| it.from == primary);
             if from == primary || (configuration.contains(from) && !has_primary_reported) {
                 self.sizes.insert(set, ReportedSize { size, from, loss_epoch });
+                let members = configuration.members();
+                self.held.extend(members.map(|it| ((set, it.server), size.footprint())));
             }
         }
     }
@@ -185,19 +189,9 @@ impl ClusterSpaceUsage {
         self.awaited.get(&server).is_some_and(|&until| now < until)
     }
 
-    /// Whether `server` stays below `space_high` with these key sets, as far as that is known.
-    pub(super) fn has_space_for(
-        &self,
-        state: ClusterStateRef,
-        server: ServerId,
-        sets: impl Iterator<Item = KeySet>,
-    ) -> bool {
-        self.space(server).is_none_or(|space| {
-            let sizes = sets.filter_map(|set| self.size_of(state.ledger, set));
-            let used = saturating_sum(sizes.map(DataSize::footprint).chain([space.used]));
-            let level = state.options.thresholds.level(used, space.capacity, SpaceLevel::High);
-            level.max(space.level) < SpaceLevel::High
-        })
+    /// The footprint of `set` when `server` was last a member, if this process has seen that.
+    pub(super) fn last_held(&self, set: KeySet, server: ServerId) -> Option<u64> {
+        self.held.get(&(set, server)).copied()
     }
 
     /// The space of every server that has reported it.
@@ -286,8 +280,21 @@ impl ClusterSpaceUsage {
         other_bytes: u64,
         level: SpaceLevel,
     ) -> bool {
-        self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
-            let used = saturating_sum([space.used, size.footprint(), other_bytes].into_iter());
+        self.size_of(state.ledger, set).is_some_and(|size| {
+            self.reaches_with(state, server, size.footprint().saturating_add(other_bytes), level)
+        })
+    }
+
+    /// Whether `server` is known to reach `level` with `bytes` more.
+    pub(super) fn reaches_with(
+        &self,
+        state: ClusterStateRef,
+        server: ServerId,
+        bytes: u64,
+        level: SpaceLevel,
+    ) -> bool {
+        self.space(server).is_some_and(|space| {
+            let used = space.used.saturating_add(bytes);
             state.options.thresholds.level(used, space.capacity, level) >= level
         })
     }

@@ -78,7 +78,10 @@ impl RemovalsDuringCopy {
 impl Repair {
     /// A new process of `server` lacks the data of its predecessor.
     pub(crate) fn on_data_lost(&mut self, server: ServerId) {
-        self.sets.iter_mut().for_each(|repair| repair.removals.on_restart(server, false));
+        for repair in &mut self.sets {
+            repair.former_members.set_has_replica(server, false);
+            repair.removals.on_restart(server, false);
+        }
     }
 
     /// Ends the priority of a server that has kept another learner waiting for the stall timeout.

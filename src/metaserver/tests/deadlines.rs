@@ -51,10 +51,17 @@ fn complain(cluster: &mut MetaHarness, pairs: &[(u16, u16)]) {
     }
 }
 
-fn report_level(cluster: &mut MetaHarness, server: u16, level: SpaceLevel) {
+pub(super) fn report_level(cluster: &mut MetaHarness, server: u16, level: SpaceLevel) {
     let used = if level == SpaceLevel::Hard { 970 } else { 100 };
     let space = SpaceUsage { level, used, capacity: 1_000, ..SpaceUsage::default() };
     cluster.send(server, ToMeta::Space(space));
+}
+
+/// The capacity is 100 GiB.
+pub(super) fn report_use(cluster: &mut MetaHarness, server: u16, gib: u64) {
+    let (used, capacity) = (gib << 30, 100 << 30);
+    let level = cluster.settings.thresholds.level(used, capacity, SpaceLevel::Ok);
+    cluster.send(server, ToMeta::Space(SpaceUsage { level, used, capacity, ..Default::default() }));
 }
 
 #[test]
@@ -497,10 +504,6 @@ fn a_substitute_that_is_too_small_gives_way_to_a_server_with_space() {
         cluster.send(1, ToMeta::Leaving);
         cluster.run(SECOND);
         cluster.start(ServerId(2));
-        if !durable {
-            // It was the last resort, and keeps its copy until that has filled it.
-            report_level(&mut cluster, 3, SpaceLevel::High);
-        }
         cluster.run(SECOND.scaled(2, 1));
         assert_eq!(holders(&mut cluster, 0), [2], "durable: {durable}");
     }
@@ -536,37 +539,35 @@ fn a_stopping_server_copies_nothing_to_a_server_that_it_would_fill() {
 }
 
 #[test]
-fn only_an_in_memory_server_copies_more_key_sets_than_fit_below_space_high() {
-    for (durable, expected) in [(true, 2), (false, 4)] {
+fn a_stop_copies_what_fits_below_space_high_or_in_memory_below_space_hard() {
+    for (durable, used, expected) in [(true, 81, 2), (false, 81, 4), (false, 86, 2), (false, 90, 1)]
+    {
         let mut cluster = MetaHarness::initialized(MetaOptions { durable, ..settings(2, 8, 1) });
         let own = Vec::from_iter((0..8).filter(|&set| holders(&mut cluster, set) == [1]));
         let size = DataSize { keys: 1, bytes: 3 << 30 };
         cluster.send(1, ToMeta::SetSizes(own.iter().map(|&set| (KeySet(set), size)).collect()));
-        let space = SpaceUsage { used: 81 << 30, capacity: 100 << 30, ..Default::default() };
-        cluster.send(2, ToMeta::Space(space));
+        report_use(&mut cluster, 2, used);
         cluster.fake(1).stalled_learners.insert(ServerId(2));
         cluster.send(1, ToMeta::Leaving);
         cluster.run(SECOND.scaled(5, 1));
         let shortages = cluster.meta.overview(cluster.now).shortages;
         let copied = shortages.iter().filter(|it| it.server == ServerId(2)).flat_map(|it| &it.sets);
-        assert_eq!((own.len(), copied.count()), (4, expected), "durable: {durable}");
+        assert_eq!((own.len(), copied.count()), (4, expected), "durable: {durable}, {used}");
     }
 }
 
 #[test]
-fn a_server_joins_key_sets_on_all_servers_only_if_all_of_them_fit() {
-    let options = MetaOptions { durable: true, everywhere: true, ..settings(3, 4, 3) };
-    let mut cluster = MetaHarness::initialized(options);
-    cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: true });
-    cluster.run(SECOND.scaled(15, 1));
-    let sizes = (0..4).map(|set| (KeySet(set), DataSize { keys: 1, bytes: 30 << 30 }));
-    cluster.send(1, ToMeta::SetSizes(sizes.collect()));
-    for (capacity, expected) in [(100 << 30, 0), (200 << 30, 4)] {
-        cluster.send(3, ToMeta::Space(SpaceUsage { capacity, ..Default::default() }));
-        cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: false });
-        cluster.run(SECOND.scaled(15, 1));
-        assert_eq!((0..4).filter(|&set| holders(&mut cluster, set).contains(&3)).count(), expected);
+fn an_in_memory_substitute_keeps_its_copy_above_space_high() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
+    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
+    for server in [2, 3] {
+        report_use(&mut cluster, server, 62);
+        cluster.fake(1).stalled_learners.insert(ServerId(server));
     }
+    cluster.send(1, ToMeta::Leaving);
+    assert_eq!(copy_commands(&mut cluster, SECOND).0, [2].into());
+    report_use(&mut cluster, 2, 91);
+    assert_eq!(copy_commands(&mut cluster, SECOND.scaled(3, 1)).1, [].into());
 }
 
 #[test]
@@ -602,61 +603,6 @@ fn a_substitute_that_fills_up_loses_its_copy_and_is_not_tried_again() {
             next,
             "after server {server}"
         );
-    }
-}
-
-#[test]
-fn a_full_server_that_returns_does_not_join_key_sets_that_are_on_all_servers() {
-    let mut cluster =
-        MetaHarness::initialized(MetaOptions { everywhere: true, ..settings(3, 1, 3) });
-    report_level(&mut cluster, 3, SpaceLevel::Hard);
-    cluster.fake(3).up = false;
-    cluster.run(cluster.settings.replace_after + SECOND.scaled(5, 1));
-    assert_eq!(holders(&mut cluster, 0), [1, 2]);
-    cluster.fake(3).up = true;
-    cluster.run(SECOND.scaled(5, 1));
-    assert_eq!(holders(&mut cluster, 0), [1, 2]);
-    report_level(&mut cluster, 3, SpaceLevel::Ok);
-    cluster.until("it has a replica", |it| holders(it, 0) == [1, 2, 3]);
-}
-
-/// A durable cluster with `everywhere`, which has removed server 3 while that was unreachable.
-fn everywhere_without_server_3() -> MetaHarness {
-    let options = MetaOptions { durable: true, everywhere: true, ..settings(3, 1, 3) };
-    let mut cluster = MetaHarness::initialized(options);
-    cluster.fake(3).up = false;
-    cluster.run(cluster.settings.replace_after + SECOND.scaled(5, 1));
-    assert_eq!(holders(&mut cluster, 0), [1, 2]);
-    cluster
-}
-
-#[test]
-fn a_stale_replica_that_takes_half_of_its_disk_rejoins_a_key_set_on_all_servers() {
-    let mut cluster = everywhere_without_server_3();
-    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 55 << 30 })]));
-    let space = SpaceUsage { used: 55 << 30, capacity: 100 << 30, ..Default::default() };
-    cluster.send(3, ToMeta::Space(space));
-    cluster.fake(3).up = true;
-    cluster.until("it has a replica", |it| holders(it, 0) == [1, 2, 3]);
-}
-
-#[test]
-fn a_restarted_server_joins_key_sets_on_all_servers_only_if_it_is_not_full() {
-    for (level, expected) in [
-        (Some(SpaceLevel::Hard), &[1, 2][..]),
-        (Some(SpaceLevel::Ok), &[1, 2, 3]),
-        (None, &[1, 2, 3]),
-    ] {
-        let mut cluster = everywhere_without_server_3();
-        cluster.kill(3);
-        cluster.start(ServerId(3));
-        cluster.run(SECOND);
-        if let Some(level) = level {
-            report_level(&mut cluster, 3, level);
-        }
-        cluster.run(SECOND.scaled(15, 1));
-        assert_eq!(holders(&mut cluster, 0), expected, "{level:?}");
-        assert!(cluster.is_redundant(), "only then can a full server delete its stale replicas");
     }
 }
 

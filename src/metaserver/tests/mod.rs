@@ -13,6 +13,7 @@ mod deadlines;
 mod disks;
 mod durability;
 mod elastic;
+mod everywhere;
 mod failures;
 mod format;
 mod full_disk;

@@ -1,0 +1,78 @@
+//! With `replicas = "all"`, decides which servers hold the key sets (rule 80).
+//!
+//! One full member blocks the writes of every key set, so a server joins only if it has space for
+//! all of them.
+
+use std::collections::BTreeSet;
+
+use tandem_protocol::records::SetRow;
+use tandem_protocol::space::{DataSize, SpaceLevel};
+use tandem_protocol::types::{Member, ServerId};
+use tandem_protocol::view::SetState;
+
+use super::{Placement, PlacementPass};
+use crate::context::{ClusterStateRef, saturating_u16};
+use crate::repair::Repair;
+use crate::replication;
+
+impl Placement {
+    /// The number of servers that should hold replicas. One that has none does not count while it
+    /// is down, or nearly full and unable to join. It then deletes its stale replicas.
+    pub(crate) fn replicas_everywhere(&self, state: ClusterStateRef, repair: &Repair) -> u16 {
+        let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
+        let is_full = |it: Member| {
+            self.usage.level(it.server) >= SpaceLevel::High
+                && !self.fits_all_sets(state, repair, it)
+        };
+        let is_kept_out =
+            |id| state.ledger.replica_count(id) == 0 && state.connected(id).is_none_or(is_full);
+        let servers = known.filter(|&id| !self.is_vacating(state, id) && !is_kept_out(id)).count();
+        saturating_u16(servers).max(replication::write_floor(state.options, state.ledger))
+    }
+
+    pub(super) fn match_replicas_to_servers(&self, pass: &mut PlacementPass) {
+        let state = pass.state();
+        let replicas = self.replicas_everywhere(state, pass.repair);
+        if state.ledger.cluster().replicas != replicas {
+            pass.cx.ledger.cluster_mut().replicas = replicas;
+            pass.sweep();
+        }
+    }
+
+    /// The servers that must not join a target. Other replication factors have none.
+    pub(super) fn unfit_servers(&self, pass: &PlacementPass) -> BTreeSet<ServerId> {
+        let state = pass.state();
+        if !replication::is_everywhere(state.options, state.ledger) {
+            return BTreeSet::new();
+        }
+        let fits = |member| self.fits_all_sets(state, pass.repair, member);
+        let is_unfit = |&id: &ServerId| {
+            self.usage.is_awaited(state.now, id)
+                || self.usage.level(id) >= SpaceLevel::Hard
+                || state.ledger.replica_count(id) == 0 && !state.connected(id).is_some_and(fits)
+        };
+        state.ledger.server_ids().filter(is_unfit).collect()
+    }
+
+    /// Whether `member` stays below `space_high` with all key sets. If it has a stale replica of
+    /// each, it needs only their growth, and may approach `space_hard`.
+    fn fits_all_sets(&self, state: ClusterStateRef, repair: &Repair, member: Member) -> bool {
+        let server = member.server;
+        let (mut needed, mut limit) = (0_u64, SpaceLevel::Hard);
+        for &SetRow { set, .. } in state.ledger.sets().filter(|row| row.state != SetState::Lost) {
+            let footprint = self.usage.size_of(state.ledger, set).map(DataSize::footprint);
+            let bytes = if repair.may_have_data(state, set, member) {
+                let held = self.usage.last_held(set, server);
+                footprint.zip(held).map_or(0, |(now, then)| now.saturating_sub(then))
+            } else if let Some(footprint) = footprint {
+                limit = SpaceLevel::High;
+                footprint
+            } else {
+                // The members are still counting, as after a start of the cluster.
+                return self.usage.space(server).is_none();
+            };
+            needed = needed.saturating_add(bytes);
+        }
+        self.usage.level(server) < limit && !self.usage.reaches_with(state, server, needed, limit)
+    }
+}
