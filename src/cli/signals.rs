@@ -1,6 +1,5 @@
 //! The signals that stop a long-running command.
 
-use std::fs;
 use std::future;
 use std::io;
 use std::task::Poll;
@@ -39,10 +38,7 @@ pub async fn until_interrupted(
 /// SIGTERM; also SIGINT, SIGHUP and SIGQUIT unless they are ignored, as after `&` in a script or
 /// under `nohup`. Without a handler they stay ignored for the command of `lock` too.
 pub fn stop_signals_for_command() -> Vec<Signal> {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = mask.and_then(|it| u128::from_str_radix(it.trim(), 16).ok()).unwrap_or(0);
-    let is_wanted = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) == 0;
+    let is_wanted = |signal: &Signal| !inherited::is_ignored(signal.as_raw());
     let optional = [Signal::INT, Signal::HUP, Signal::QUIT].into_iter().filter(is_wanted);
     [Signal::TERM].into_iter().chain(optional).collect()
 }

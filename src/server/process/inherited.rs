@@ -6,6 +6,7 @@
 //! inherit them too.
 
 use std::env;
+use std::fs;
 use std::io;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -79,10 +80,24 @@ pub fn survive_hangup() -> io::Result<()> {
     Ok(())
 }
 
+/// Whether this process ignores `signal`, as after `&` in a script or under `nohup`.
+#[must_use]
+pub fn is_ignored(signal: i32) -> bool {
+    is_in_status_mask("SigIgn:", signal)
+}
+
+fn is_in_status_mask(field: &str, signal: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix(field));
+    let mask = mask.and_then(|it| u128::from_str_radix(it.trim(), 16).ok()).unwrap_or(0);
+    mask & (1 << (signal - 1)) != 0
+}
+
 /// The last signal that `SignalCatchGuard` caught, or 0.
 static CAUGHT: AtomicUsize = AtomicUsize::new(0);
 
 /// While this guard exists, SIGINT and SIGTERM are recorded and do not terminate the process.
+/// Neither does SIGHUP, unless it was already ignored or handled.
 pub struct SignalCatchGuard {
     terminated_on_signal: bool,
 }
@@ -102,10 +117,12 @@ impl SignalCatchGuard {
         CAUGHT.store(0, Ordering::SeqCst);
         if !REGISTERED.swap(true, Ordering::SeqCst) {
             // A handler is permanent, so it must terminate the process after this guard is dropped.
-            flag::register_conditional_default(SIGINT, &TERMINATES_ON_SIGNAL)?;
-            for signal in [SIGINT, SIGTERM] {
+            let is_fatal = !is_ignored(SIGHUP) && !is_in_status_mask("SigCgt:", SIGHUP);
+            for signal in [SIGINT].into_iter().chain(is_fatal.then_some(SIGHUP)) {
+                flag::register_conditional_default(signal, &TERMINATES_ON_SIGNAL)?;
                 flag::register_usize(signal, &CAUGHT, signal as usize)?;
             }
+            flag::register_usize(SIGTERM, &CAUGHT, SIGTERM as usize)?;
         }
         Ok(SignalCatchGuard {
             terminated_on_signal: TERMINATES_ON_SIGNAL.swap(false, Ordering::SeqCst),
@@ -115,7 +132,7 @@ impl SignalCatchGuard {
     #[must_use]
     pub fn caught(&self) -> Option<CaughtSignal> {
         let signal = u8::try_from(CAUGHT.load(Ordering::SeqCst)).ok().filter(|&it| it != 0)?;
-        let name = if i32::from(signal) == SIGINT { "SIGINT" } else { "SIGTERM" };
+        let name = low_level::signal_name(signal.into())?;
         Some(CaughtSignal { name, exit_code: 128 + signal })
     }
 }

@@ -4,7 +4,7 @@
 //! write if it cannot succeed, and reports its progress when it is interrupted.
 //! Method: run the command line against a small cluster, and read the keys afterwards.
 
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -15,7 +15,7 @@ use tandem_protocol::placement::key_set;
 use tandem_protocol::types::KeySet;
 
 use super::full_backups::{assert_fails, done, run};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, path_text, served, wait};
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, path_text, served, wait};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -165,9 +165,11 @@ fn an_interrupted_restore_reports_its_progress_and_can_be_finished() {
     }
     let backup = back_up(&cluster);
     let count = || done(&cluster, &["count"])["keys"].as_u64().expect("a number");
-    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143)] {
+    for (signal, code) in [(Signal::INT, 130), (Signal::TERM, 143), (Signal::HUP, 129)] {
         done(&cluster, &["delete", "--prefix", "key/"]);
-        let mut command = cluster.client("ops");
+        // The tests may run under `nohup`.
+        let mut command = Command::new("env");
+        command.args(["--default-signal=HUP", BINARY]).args(cluster.client("ops").get_args());
         // One key per second.
         command.args(["--timeout", "20s", "admin", "restore", &backup, "--rate", "1KiB"]);
         let child = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
