@@ -34,7 +34,8 @@ pub fn check_replicas(status: &Status, slow_disks: &[SlowDisk]) -> Result<(), St
         server.is_some_and(|it| it.state == ServerState::Up && it.incarnation == member.incarnation)
     };
     let is_all_up = |it: &Configuration| it.members().all(is_up);
-    none(status, "are unavailable", |it| !it.open || it.state != SetState::Available)?;
+    none(status, "are unavailable", |it| it.state != SetState::Available)?;
+    none(status, "are waiting for a primary to open", |it| !it.open)?;
     none(status, "are missing or moving a replica", |it| !it.redundant)?;
     none(status, "have a replica on a server that is down or leaving", |it| {
         !it.configuration.as_ref().is_some_and(is_all_up)

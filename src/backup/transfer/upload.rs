@@ -154,12 +154,12 @@ impl CollectionUpload<'_> {
         let Err(error) = self.session.engine().execute_batch_of_any_size(probe).await else {
             return Ok(());
         };
-        let message = format!("{error}; the key is unchanged");
-        Err(match BackupError::from(error).kind {
-            // The probe has no effect, whatever its outcome.
-            BackupErrorKind::UnknownOutcome => BackupError::unavailable(message),
-            kind => BackupError { kind, message },
-        })
+        let mut failure = BackupError::from(error);
+        // The probe has no effect, whatever its outcome.
+        if failure.kind == BackupErrorKind::UnknownOutcome {
+            failure = BackupError::unavailable(self.refused("the cluster did not reply").message);
+        }
+        Err(failure.reworded(|cause| format!("{cause}; the key is unchanged")))
     }
 
     /// Writes the chunks from `cursor` on. `revision` is that of the last acknowledged write.

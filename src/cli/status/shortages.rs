@@ -120,9 +120,9 @@ fn table_with_servers(shortages: &[ReplicaShortage], servers: &[ServerStatus]) -
                 )
             }
             ShortageAction::NoRoom => format!(
-                "{replicas} missing, and no other running server can take over (each is full, \
-                 drained or already a replica); start server {server}, add a server, undrain one, \
-                 or free space"
+                "{replicas} missing, and no other running server can take over (each is short of \
+                 space, drained or already a replica); start server {server}, add a server, \
+                 undrain one, or free space"
             ),
             ShortageAction::Waited if is_up => format!(
                 "{key_sets} unavailable until another replica returns; this server is running, \

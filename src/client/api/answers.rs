@@ -140,8 +140,10 @@ impl ErrorContext {
     }
 
     pub(crate) fn of_batch(batch: &Batch) -> ErrorContext {
-        // A key usually has both a condition and a step, or only one kind is present.
-        let other_keys = batch.conditions.len().max(batch.steps.len()).saturating_sub(1);
+        // A key usually has both a condition and a step, or only one kind is present. Its steps
+        // are usually adjacent.
+        let step_keys = batch.steps.chunk_by(|one, next| one.key == next.key).count();
+        let other_keys = batch.conditions.len().max(step_keys).saturating_sub(1);
         let name = batch.keys().next().cloned();
         let verb = if name.is_some() { "transaction on" } else { "transaction" };
         ErrorContext { verb, name, other_keys, is_write: !batch.is_read_only() }

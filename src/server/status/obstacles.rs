@@ -54,8 +54,10 @@ pub fn describe(BlockedKeySets { obstacle, sets }: &BlockedKeySets) -> (String, 
             )
         }
         Obstacle::NoReceiver => (
-            "every running server is full, drained or already a replica".to_owned(),
-            "Add a server, undrain one, or free space.".to_owned(),
+            "every running server is short of space, drained or already a replica".to_owned(),
+            "Add a server, undrain one, or free space. If replicas are on all servers, drain the \
+             one that is too small."
+                .to_owned(),
         ),
         Obstacle::HandoverStalled { from, to } => (
             format!("server {} does not hand over to server {}", from.0, to.0),

@@ -218,7 +218,11 @@ impl DeploymentRisk {
             (
                 overview.cluster_details.as_ref().is_some_and(|cluster| cluster.replicas == 1),
                 "Each key set has only one replica.".to_owned(),
-                "With at least two servers, run `tandem admin set replicas=2`.",
+                if overview.cluster_details.as_ref().is_some_and(|it| it.is_everywhere) {
+                    "Add a server, or undrain one."
+                } else {
+                    "With at least two servers, run `tandem admin set replicas=2`."
+                },
             ),
             (
                 by_host > 0,

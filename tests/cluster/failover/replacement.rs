@@ -55,7 +55,7 @@ fn an_administrator_can_replace_a_dead_server_at_once() {
         if printed { Ok(()) } else { Err(text) }
     });
     let printed = cluster.run_ok(ADMIN, &["admin", "replace", &number]);
-    assert!(printed.starts_with("rebuilding the replicas"), "{printed}");
+    assert!(printed.starts_with("replacing server"), "{printed}");
     until_replaced(&client, victim);
 }
 

@@ -54,8 +54,8 @@ impl ClientTask for Args {
                 output::json(&json!({ "replaced": server, "unplaced": unplaced }))?;
             }
             OutputFormat::Table if unplaced.is_empty() => output::line(format_args!(
-                "rebuilding the replicas of server {server} on other servers; `tandem wait \
-                 --ready` returns when they are complete"
+                "replacing server {server}; `tandem wait --ready` returns when the other servers \
+                 have all replicas"
             ))?,
             OutputFormat::Table => output::text(&format!(
                 "server {server} is marked for replacement, but its replicas cannot be rebuilt \

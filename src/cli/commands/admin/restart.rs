@@ -41,8 +41,8 @@ const QUIET_MAX: Duration = Duration::from_secs(2);
 /// Restart servers one at a time, using the installed binary.
 ///
 /// Waits until all key sets are fully replicated again. Client requests do not fail during the
-/// restart. --rolling first finalizes a cluster of version 0.2.0 to the latest format. The
-/// default timeout is 1h.
+/// restart, unless min_write_copies requires all replicas. --rolling first finalizes a cluster of
+/// version 0.2.0 to the latest format. The default timeout is 1h.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 #[command(override_usage = "tandem admin restart [OPTIONS] <SERVER>...\n       \

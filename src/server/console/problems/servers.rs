@@ -63,7 +63,8 @@ impl MissingReplicas {
             Some(seconds @ ..120) => format!(" Other servers take over in {seconds} s."),
             Some(seconds) => format!(" Other servers take over in {} min.", seconds.div_ceil(60)),
             None if self.has_no_room => {
-                " Every other running server is full, drained or already a replica.".to_owned()
+                " Every other running server is short of space, drained or already a replica."
+                    .to_owned()
             }
             None => String::new(),
         };
