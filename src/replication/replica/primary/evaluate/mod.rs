@@ -404,7 +404,9 @@ impl Primary {
                 outcome @ (Outcome::LockConflict | Outcome::Aborted),
             ))) => state.reply_executed(ctx, queued.handle, outcome),
             Err(NoLogEntryReason::Unchanged(outcome)) => {
-                let skips_wait = planted(Mutant::ReadOfUncommitted) && command.uses_system_rows();
+                let skips_wait = planted(Mutant::ReadOfUncommitted)
+                    && command.uses_system_rows()
+                    && self.serves_reads(ctx.now, ctx.timing);
                 let observed = rows.newest_uncommitted().filter(|_| !skips_wait);
                 self.reply_unchanged(state, ctx, queued, outcome, observed.unwrap_or_default());
             }
