@@ -96,10 +96,14 @@ fn is_in_status_mask(field: &str, signal: i32) -> bool {
 /// The last signal that `SignalCatchGuard` caught, or 0.
 static CAUGHT: AtomicUsize = AtomicUsize::new(0);
 
+/// False only while a `SignalCatchGuard` exists, also in a command that handles the other signals.
+static TERMINATES_ON_HANGUP: AtomicBool = AtomicBool::new(true);
+
 /// While this guard exists, SIGINT and SIGTERM are recorded and do not terminate the process.
 /// Neither does SIGHUP, unless it was already ignored or handled.
 pub struct SignalCatchGuard {
     terminated_on_signal: bool,
+    terminated_on_hangup: bool,
 }
 
 /// A signal that was caught.
@@ -117,15 +121,18 @@ impl SignalCatchGuard {
         CAUGHT.store(0, Ordering::SeqCst);
         if !REGISTERED.swap(true, Ordering::SeqCst) {
             // A handler is permanent, so it must terminate the process after this guard is dropped.
-            let is_fatal = !is_ignored(SIGHUP) && !is_in_status_mask("SigCgt:", SIGHUP);
-            for signal in [SIGINT].into_iter().chain(is_fatal.then_some(SIGHUP)) {
-                flag::register_conditional_default(signal, &TERMINATES_ON_SIGNAL)?;
+            flag::register_conditional_default(SIGINT, &TERMINATES_ON_SIGNAL)?;
+            for signal in [SIGINT, SIGTERM] {
                 flag::register_usize(signal, &CAUGHT, signal as usize)?;
             }
-            flag::register_usize(SIGTERM, &CAUGHT, SIGTERM as usize)?;
+            if !is_ignored(SIGHUP) && !is_in_status_mask("SigCgt:", SIGHUP) {
+                flag::register_conditional_default(SIGHUP, &TERMINATES_ON_HANGUP)?;
+                flag::register_usize(SIGHUP, &CAUGHT, SIGHUP as usize)?;
+            }
         }
         Ok(SignalCatchGuard {
             terminated_on_signal: TERMINATES_ON_SIGNAL.swap(false, Ordering::SeqCst),
+            terminated_on_hangup: TERMINATES_ON_HANGUP.swap(false, Ordering::SeqCst),
         })
     }
 
@@ -140,6 +147,7 @@ impl SignalCatchGuard {
 impl Drop for SignalCatchGuard {
     fn drop(&mut self) {
         TERMINATES_ON_SIGNAL.store(self.terminated_on_signal, Ordering::SeqCst);
+        TERMINATES_ON_HANGUP.store(self.terminated_on_hangup, Ordering::SeqCst);
     }
 }
 
