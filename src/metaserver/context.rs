@@ -77,8 +77,8 @@ impl ClusterStateRef<'_> {
         (!self.ledger.is_leaving(server) && !self.is_suspected(member)).then_some(member)
     }
 
-    /// Like `available`, and with a link to this metaserver. A new one does not yet suspect a server
-    /// that has long been down.
+    /// Like `available`, and with a link to this metaserver. A new one does not yet suspect a
+    /// server that has long been down.
     pub(crate) fn connected(&self, server: ServerId) -> Option<Member> {
         let has_link =
             |&it: &Member| self.ledger.key_sets().any(|set| self.link_to(it, set).is_some());

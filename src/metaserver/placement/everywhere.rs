@@ -54,11 +54,14 @@ impl Placement {
         state.ledger.server_ids().filter(is_unfit).collect()
     }
 
-    /// Whether `member` stays below `space_high` with all key sets. If it has a stale replica of
-    /// each, it needs only their growth, and may approach `space_hard`.
+    /// Whether `member` stays below `space_high` with all key sets. A stale replica needs only
+    /// its growth, which is an estimate. So the server may approach `space_hard` only if it has one
+    /// of each key set, and would be the second replica.
     fn fits_all_sets(&self, state: ClusterStateRef, repair: &Repair, member: Member) -> bool {
         let server = member.server;
-        let (mut needed, mut limit) = (0_u64, SpaceLevel::Hard);
+        let is_second = state.ledger.sets().any(|row| row.target.len() < 2);
+        let mut limit = if is_second { SpaceLevel::Hard } else { SpaceLevel::High };
+        let mut needed = 0_u64;
         for &SetRow { set, .. } in state.ledger.sets().filter(|row| row.state != SetState::Lost) {
             let footprint = self.usage.size_of(state.ledger, set).map(DataSize::footprint);
             let bytes = if repair.may_have_data(state, set, member) {

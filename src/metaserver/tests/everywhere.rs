@@ -82,20 +82,24 @@ fn a_restarted_server_joins_key_sets_on_all_servers_only_if_it_is_not_full() {
 }
 
 #[test]
-fn a_stale_replica_rejoins_if_its_growth_fits_below_space_hard() {
-    for (before, after, used, expected) in [
-        (None, 55, 55, &[1, 2, 3][..]),
-        (Some(20), 21, 92, &[1, 2, 3]),
-        (Some(20), 24, 92, &[1, 2]),
-        (Some(5), 30, 60, &[1, 2, 3]),
-        (Some(5), 50, 60, &[1, 2]),
+fn a_stale_replica_rejoins_if_its_growth_fits() {
+    for (is_second, before, after, used, joins) in [
+        (false, None, 55, 55, true),
+        (false, Some(5), 30, 60, true),
+        (false, Some(5), 50, 60, false),
+        (false, Some(20), 21, 92, false),
+        (true, Some(20), 21, 92, true),
+        (true, Some(20), 24, 92, false),
     ] {
         let mut cluster = everywhere_without_server_3(before);
+        cluster.ask(ClusterRequest::Drain { server: ServerId(2), drained: is_second });
+        cluster.run(SECOND.scaled(5, 1));
         report_size(&mut cluster, after);
         report_use(&mut cluster, 3, used);
         cluster.fake(3).up = true;
         cluster.run(SECOND.scaled(15, 1));
-        assert_eq!(holders(&mut cluster, 0), expected, "from {before:?} to {after}, with {used}");
+        let case = format!("second: {is_second}, from {before:?} to {after}, with {used}");
+        assert_eq!(holders(&mut cluster, 0).contains(&3), joins, "{case}");
     }
 }
 
