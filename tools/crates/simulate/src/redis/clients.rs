@@ -124,12 +124,11 @@ struct Command {
 }
 
 impl Command {
-    /// Whether the sidecar must assume that the command adds to the queue.
-    fn writes_queue(&self) -> bool {
-        matches!(
-            self.effect,
-            Effect::Push { target: Target::Queue, .. } | Effect::Pop { is_direct: false }
-        )
+    /// Whether the sidecar must assume that the command adds to the queue. A script may write any
+    /// key that it declares.
+    fn writes_queue(&self, queue: &str) -> bool {
+        matches!(self.effect, Effect::Push { target: Target::Queue, .. })
+            || self.text.starts_with("EVAL ") && self.text.split(' ').any(|word| word == queue)
     }
 }
 
@@ -343,7 +342,7 @@ impl Client<'_> {
             sleep(Duration::from_nanos(pause - clock::now().0 % pause)).await;
             let length = self.rng.between(1, 4);
             let pipeline = Vec::from_iter((0..length).map(|_| self.command(&shares)));
-            has_written_queue |= pipeline.iter().any(Command::writes_queue);
+            has_written_queue |= pipeline.iter().any(|it| it.writes_queue(&self.queue));
             if !self.run_pipeline(&mut connection, pipeline).await {
                 return;
             }
