@@ -1,6 +1,7 @@
 //! Writes the keys of a cluster as lines that an import reads, or a `Snapshot` for Redis.
 
 mod collections;
+mod output;
 mod printer;
 mod redis;
 mod snapshot;

@@ -1,6 +1,7 @@
 //! Writes a snapshot as an RDB file, or into a running Redis server or Redis Cluster.
 
 use std::io::{self, BufWriter, Seek, Write};
+use std::os::fd::AsFd;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use tandem_rdb::writer::{RdbValue, RdbVersion, RdbWriter};
 use tandem_rdb::{functions, payload};
 
 use super::ExportError;
+use super::output::InterruptibleOutput;
 use super::snapshot::{Snapshot, SnapshotKey};
 use crate::BackupError;
 use crate::remote::RedisServer;
@@ -57,6 +59,17 @@ impl Snapshot {
 
     /// Writes the keys with `prefix`, and returns their number.
     pub fn write_rdb(
+        &self,
+        prefix: &[u8],
+        version: RdbVersion,
+        out: impl AsFd,
+    ) -> Result<u64, ExportError> {
+        let out = InterruptibleOutput::new(out.as_fd(), &self.signals)?;
+        let written = self.encode_rdb(prefix, version, out);
+        written.map_err(|error| (self.signals)().map_or_else(ExportError::Source, |()| error))
+    }
+
+    fn encode_rdb(
         &self,
         prefix: &[u8],
         version: RdbVersion,

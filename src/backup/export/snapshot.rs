@@ -58,7 +58,7 @@ pub struct Snapshot {
     /// The delay that converts the saved deadlines of hash fields to this machine's clock.
     field_delay_ms: i64,
     frontend: &'static dyn Frontend,
-    signals: SignalCheck,
+    pub(super) signals: SignalCheck,
     _temporary_backup: Option<TempDir>,
 }
 

@@ -6,12 +6,15 @@
 //! `tools/interop redis-export` does the same with Redis and Valkey.
 
 use std::io::{Read, Write};
+use std::process::Stdio;
 
 use redis_protocol::resp2::types::OwnedFrame;
+use rustix::process::{Pid, Signal, kill_process};
 use tandem_local::{ADMIN, CLIENT};
 
 use super::{assert_error, start_connected, start_sidecar, text};
 use crate::cluster::harness::sidecar::{Redis, ok};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, wait};
 
 const KEYS: [&str; 6] = ["string", "list", "hash", "set", "zset", "stream"];
 
@@ -130,4 +133,25 @@ fn every_export_has_all_databases_and_types() {
         cluster.run_ok(CLIENT, &["import", &path(file)]);
         assert!(in_each_database(contents) == expected, "{file}");
     }
+}
+
+#[test]
+fn a_signal_ends_an_export_that_nobody_reads() {
+    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    // One key that is larger than a pipe's buffer.
+    let value = String::from_iter((0..100_000).map(|number| number.to_string()));
+    assert_eq!(redis.ask(&["SET", "key", &value]), ok());
+    let temporary = cluster.directory().join("temporary");
+    std::fs::create_dir(&temporary).expect("the directory is writable");
+    let mut command = cluster.client(CLIENT);
+    command.args(["export", "--rdb", "-"]).env("TMPDIR", &temporary).stdout(Stdio::piped());
+    let mut export = command.spawn().expect("the binary runs");
+    let mut output = export.stdout.take().expect("it is a pipe");
+    output.read_exact(&mut [0; 1_000]).expect("the value has begun");
+    kill_process(Pid::from_child(&export), Signal::TERM).expect("the export is running");
+    let status = wait::until("the exit", RECOVERY_TIMEOUT, || {
+        export.try_wait().expect("it is a child").ok_or_else(|| "it runs".to_owned())
+    });
+    assert_eq!(status.code(), Some(143));
+    assert_eq!(temporary.read_dir().expect("it exists").count(), 0, "the snapshot is deleted");
 }

@@ -161,7 +161,7 @@ impl RedisExportTask {
                     let message = "an RDB file is binary; name a file, or redirect the output";
                     return Err(CommandError::usage(message.to_owned()));
                 }
-                snapshot()?.write_rdb(prefix, *version, io::stdout().lock())?;
+                snapshot()?.write_rdb(prefix, *version, io::stdout())?;
                 require_complete("export", &omitted, &Terminal)?;
                 return Ok(Exit::Success);
             }
