@@ -12,8 +12,8 @@
 //! limit therefore delays them before the last fields are sent: the wait shortens no TTL, and the
 //! hash does not look complete meanwhile.
 
-use tandem_client::Session;
 use tandem_client::engine::BatchOutcome;
+use tandem_client::{Error, NotDone, Session, Unknown};
 use tandem_os::clock;
 use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{Operation, OperationReply};
@@ -154,8 +154,16 @@ impl CollectionUpload<'_> {
         let Err(error) = self.session.engine().execute_batch_of_any_size(probe).await else {
             return Ok(());
         };
-        let mut failure = BackupError::from(error);
         // The probe has no effect, whatever its outcome.
+        let mut failure = BackupError::from(match Error::from(error) {
+            Error::Unknown { what, why: Unknown::Deadline { waiting } } => {
+                Error::NotDone { what, why: NotDone::Deadline { waiting, refusal: None } }
+            }
+            Error::Unknown { what, why: Unknown::Refused(refusal) } => {
+                Error::NotDone { what, why: NotDone::Refused(refusal) }
+            }
+            error => error,
+        });
         if failure.kind == BackupErrorKind::UnknownOutcome {
             failure = BackupError::unavailable(self.refused("the cluster did not reply").message);
         }
