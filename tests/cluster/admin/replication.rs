@@ -4,7 +4,7 @@
 //! Method: two servers, of which one is stopped. The other then accepts or rejects writes.
 
 use tandem_client::block_on;
-use tandem_local::{ClusterSpec, Role};
+use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, until_healthy, wait};
@@ -34,4 +34,22 @@ fn the_replica_count_and_the_write_floor_change_at_runtime() {
     });
     set(&cluster, "min_write_copies=1").expect("the metaserver is up");
     wait::until("an accepted write", RECOVERY_TIMEOUT, put);
+}
+
+#[test]
+fn a_drain_warns_if_it_leaves_one_replica() {
+    let spec = ClusterSpec { servers: 3, key_sets: 2, ..ClusterSpec::default() };
+    let (cluster, client) = TestCluster::start_with_client(&spec);
+    cluster.json_lines(&["admin", "set", "replicas=all"]).expect("all servers are up");
+    for (server, warns) in [("3", false), ("2", true)] {
+        for options in [&["--dry-run"][..], &[]] {
+            until_healthy(&client);
+            let mut command = cluster.client(ADMIN);
+            let output = command.args(["admin", "drain", server]).args(options).output();
+            let output = output.expect("the binary runs");
+            let errors = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success(), "{errors}");
+            assert_eq!(errors.contains("only one replica"), warns, "{options:?}: {errors}");
+        }
+    }
 }

@@ -37,7 +37,7 @@ impl ClientTask for Args {
         if self.target.dry_run {
             return moves::dry_run(context, MoveCommand::Drain { server, drained: true });
         }
-        let moved = moves::complete(context, &ClusterRequest::Drain { server, drained: true })?;
+        let moved = moves::vacate(context, &ClusterRequest::Drain { server, drained: true })?;
         let server = server.0;
         let text = format!(
             "server {server} is drained: {key_sets} moved; to undo, run `tandem admin undrain \

@@ -47,8 +47,31 @@ pub fn dry_run(context: &CommandContext, command: MoveCommand) -> Result<Exit, C
     | MoveCommand::Membership(server, Membership::Removed | Membership::Forbidden) = command
     {
         warn_of_remaining_replicas(context, server, &moves)?;
+        if moves.iter().any(|it| it.to.len() == 1 && it.from.len() > 1) {
+            warn_of_single_replicas("would have");
+        }
     }
     print_moves(context, &moves)
+}
+
+/// Waits until `request` has emptied a server. Returns the number of key sets moved.
+pub fn vacate(context: &CommandContext, request: &ClusterRequest) -> Result<u16, CommandError> {
+    let moved = complete(context, request)?;
+    // The command has succeeded, even if the metaserver no longer answers.
+    if moved > 0
+        && let Ok(overview) = block_on(status::fetch(context, REQUEST_TIMEOUT))
+        && overview.cluster_details.is_some_and(|it| it.is_everywhere && it.replicas == 1)
+    {
+        warn_of_single_replicas("now has");
+    }
+    Ok(moved)
+}
+
+/// Only with `replicas = "all"` does a server's departure lower the replication factor.
+fn warn_of_single_replicas(verb: &str) {
+    print_stderr(format_args!(
+        "tandem: warning: each key set {verb} only one replica; add a server, or undrain one"
+    ));
 }
 
 /// Warns if `moves` would not empty `server`, because the real command would then wait.
@@ -211,7 +234,11 @@ impl ClientTask for ChangeMembershipTask {
         if self.target.dry_run {
             return dry_run(context, MoveCommand::Membership(server, membership));
         }
-        let moved = complete(context, &ClusterRequest::SetMembership { server, membership })?;
+        let request = ClusterRequest::SetMembership { server, membership };
+        let moved = match membership {
+            Membership::ByFile | Membership::Joined => complete(context, &request)?,
+            Membership::Removed | Membership::Forbidden => vacate(context, &request)?,
+        };
         let (state, next) = match membership {
             Membership::ByFile | Membership::Joined => {
                 ("allowed", "it receives its share of the key sets while it is running")

@@ -16,7 +16,7 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::status::{ServerState, ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Member, ServerId};
-use tandem_server::status::{server_state, slow_disks};
+use tandem_server::status::slow_disks;
 use tandem_server::{Exit, print_stderr, safety};
 
 use super::finalize_format;
@@ -77,8 +77,7 @@ impl ClientTask for Args {
         let chosen = choose(&status, servers)?;
         let has_meta = servers.is_empty();
         for it in status.servers.iter().filter(|it| has_meta && it.state != ServerState::Up) {
-            let state = server_state(it.state);
-            print_stderr(format_args!("skipping server {}: its state is \"{state}\"", it.id.0));
+            print_stderr(format_args!("skipping server {}: it is not up, or is drained", it.id.0));
         }
         check_writable(context, deadline)?;
         if has_meta && let Some(reason) = missing_voters(context)? {
