@@ -485,6 +485,10 @@ mutants! {
         "a resync starts over while its chunk waits behind those of other key sets";
     FullServerJoinsAll "full-server-joins-all"
         "a server joins the key sets that are on all servers before it has reported its space";
+    ThirdReplicaJoinsNearlyFull "third-joins-nearly-full"
+        "a stale replica rejoins above space_high although its key set has two others";
+    UnconnectedServerReceives "unconnected-receives"
+        "a new metaserver moves replicas to an empty server that has long been down";
     FilledSubstituteRetried "filled-substitute-retried"
         "a stopping server copies again to a receiver that its copy has filled";
     AbandonedCopyKept "abandoned-copy-kept"

@@ -1,10 +1,12 @@
 //! With `replicas = "all"`, decides which servers hold the key sets (rule 80).
 //!
 //! One full member blocks the writes of every key set, so a server joins only if it has space for
-//! all of them.
+//! all of them. A member that fills up stays, because its replicas may be the only ones in their
+//! zone or on a working disk.
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::space::{DataSize, SpaceLevel};
 use tandem_protocol::types::{Member, ServerId};
@@ -59,7 +61,8 @@ impl Placement {
     /// of each key set, and would be the second replica.
     fn fits_all_sets(&self, state: ClusterStateRef, repair: &Repair, member: Member) -> bool {
         let server = member.server;
-        let is_second = state.ledger.sets().any(|row| row.target.len() < 2);
+        let is_second = state.ledger.sets().any(|row| row.target.len() < 2)
+            || planted(Mutant::ThirdReplicaJoinsNearlyFull);
         let mut limit = if is_second { SpaceLevel::Hard } else { SpaceLevel::High };
         let mut needed = 0_u64;
         for &SetRow { set, .. } in state.ledger.sets().filter(|row| row.state != SetState::Lost) {

@@ -261,7 +261,9 @@ impl Placement {
         let accepts = move |&id: &ServerId| {
             self.is_active(state, id)
                 && self.usage.level(id) < limit
-                && (state.connected(id).is_some() || state.ledger.replica_count(id) > 0)
+                && (state.connected(id).is_some()
+                    || state.ledger.replica_count(id) > 0
+                    || planted(Mutant::UnconnectedServerReceives))
         };
         state.ledger.server_ids().filter(accepts).filter_map(move |id| state.available(id))
     }

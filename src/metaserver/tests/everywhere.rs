@@ -46,6 +46,18 @@ fn a_full_server_that_returns_does_not_join_key_sets_that_are_on_all_servers() {
 }
 
 #[test]
+fn a_full_member_keeps_its_replicas_until_it_is_drained() {
+    let options = MetaOptions { durable: true, everywhere: true, ..settings(3, 1, 3) };
+    let mut cluster = MetaHarness::initialized(options);
+    report_size(&mut cluster, 20);
+    report_use(&mut cluster, 3, 96);
+    cluster.run(cluster.settings.stall_timeout().scaled(3, 1));
+    assert_eq!(holders(&mut cluster, 0), [1, 2, 3]);
+    cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: true });
+    cluster.until("it has left", |it| holders(it, 0) == [1, 2]);
+}
+
+#[test]
 fn a_server_joins_key_sets_on_all_servers_only_if_all_of_them_fit() {
     let options = MetaOptions { durable: true, everywhere: true, ..settings(3, 4, 3) };
     let mut cluster = MetaHarness::initialized(options);
