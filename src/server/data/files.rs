@@ -44,11 +44,11 @@ mod tests {
     //! Goal: all workers together stay below the limit, or the server does not start.
     //! Method: common limits, and the lowest one that is enough.
 
-    use tandem_disk::durable::RUNS_MAX;
+    use tandem_disk::durable::RUNS_MAX_WHEN_FULL;
 
     use super::*;
 
-    const _: () = assert!(WORKER >= 2 * RUNS_MAX);
+    const _: () = assert!(WORKER >= RUNS_MAX_WHEN_FULL + 32);
 
     #[test]
     fn workers_share_the_limit_of_open_files() {

@@ -26,8 +26,12 @@ use crate::durable::store::error::storage;
 /// A checkpoint stalls while level 0 has this many runs.
 pub const RUNS_MAX: usize = 32;
 
+/// The limit while no compaction fits on the disk. The deletes that would make it fit reach the
+/// store only through a checkpoint.
+pub const RUNS_MAX_WHEN_FULL: usize = 2 * RUNS_MAX;
+
 /// A checkpoint adds one run, and the count must fit in the manifest's one-byte field.
-const _: () = assert!(RUNS_MAX < u8::MAX as usize);
+const _: () = assert!(RUNS_MAX_WHEN_FULL < u8::MAX as usize);
 
 /// Level 0 is compacted at `RUNS_DUE` runs of any size, or at `RUNS_DUE_LARGE` runs that total
 /// `LARGE_BYTES` or half of the store. Small runs are cheap to read, and each compaction rewrites
