@@ -6,6 +6,9 @@
 //! `tools/interop redis-export` does the same with Redis and Valkey.
 
 use std::io::{Read, Write};
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
 use redis_protocol::resp2::types::OwnedFrame;
@@ -154,4 +157,25 @@ fn a_signal_ends_an_export_that_nobody_reads() {
     });
     assert_eq!(status.code(), Some(143));
     assert_eq!(temporary.read_dir().expect("it exists").count(), 0, "the snapshot is deleted");
+}
+
+#[test]
+fn an_export_is_the_only_output_and_fails_without_a_reader() {
+    let (cluster, _sidecar, mut redis) = start_connected(1, &[]);
+    assert_eq!(redis.ask(&["SET", "key", "value"]), ok());
+    let export = |path: &str, output: Stdio| {
+        let mut command = cluster.client(CLIENT);
+        command.args(["export", "--rdb", path]).stdout(output).output().expect("the binary runs")
+    };
+    let (link, file) = (cluster.directory().join("link"), cluster.directory().join("file"));
+    std::os::unix::fs::symlink("file", &link).expect("the directory is writable");
+    assert!(export(&link.display().to_string(), Stdio::null()).status.success());
+    let expected = std::fs::read(file).expect("the link's target has been created");
+    for path in ["-", "/dev/stdout"] {
+        assert_eq!(export(path, Stdio::piped()).stdout.len(), expected.len(), "{path}");
+        // Unlike a closed pipe, this socket is broken even if another child has inherited it.
+        let (socket, _peer) = UnixStream::pair().expect("a socket pair");
+        socket.shutdown(Shutdown::Write).expect("it is connected");
+        assert_eq!(export(path, OwnedFd::from(socket).into()).status.code(), Some(2), "{path}");
+    }
 }

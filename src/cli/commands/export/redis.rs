@@ -156,12 +156,14 @@ impl RedisExportTask {
         let mut omitted = Vec::new();
         let snapshot = || snapshot().inspect(|snapshot| omitted = snapshot.omitted().to_vec());
         let keys = match destination {
-            Destination::File(path) if path.as_os_str() == "-" => {
+            Destination::File(path) if is_standard_output(path) => {
                 if io::stdout().is_terminal() {
                     let message = "an RDB file is binary; name a file, or redirect the output";
                     return Err(CommandError::usage(message.to_owned()));
                 }
-                snapshot()?.write_rdb(prefix, *version, io::stdout())?;
+                // A reader that has gone is an error, because a part of an RDB file is useless.
+                let written = snapshot()?.write_rdb(prefix, *version, io::stdout());
+                written.map_err(|error| failure(Path::new("the standard output"), error))?;
                 require_complete("export", &omitted, &Terminal)?;
                 return Ok(Exit::Success);
             }
@@ -198,7 +200,9 @@ fn write_file(
             return write(&File::options().write(true).open(path)?);
         }
         // A symbolic link stays, and its target is replaced.
-        let target = path.canonicalize().or_else(|_| std::path::absolute(path))?;
+        let linked =
+            path.read_link().map_or_else(|_| path.to_owned(), |it| path.with_file_name(it));
+        let target = path.canonicalize().or_else(|_| std::path::absolute(linked))?;
         let directory = target.parent().unwrap_or(Path::new("/"));
         let file = tempfile::NamedTempFile::new_in(directory)?;
         let keys = write(file.as_file())?;
@@ -207,8 +211,16 @@ fn write_file(
         File::open(directory)?.sync_all()?;
         Ok(keys)
     };
-    replace().map_err(|error| match error {
-        ExportError::Output(error) => CommandError::unwritable(path, &error),
+    replace().map_err(|error| failure(path, error))
+}
+
+fn is_standard_output(path: &Path) -> bool {
+    ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path)
+}
+
+fn failure(output: &Path, error: ExportError) -> CommandError {
+    match error {
+        ExportError::Output(error) => CommandError::unwritable(output, &error),
         ExportError::Source(error) => error.into(),
-    })
+    }
 }
