@@ -78,7 +78,10 @@ pub fn section(overview: &Overview) -> String {
     }
     for server in &overview.status.servers {
         let health = ServerSummary::of(overview, server).health;
-        let is_down = matches!(health, ServerCondition::Stopped | ServerCondition::Dead);
+        // A server that was drained and stopped may stay down.
+        let is_missed = server.primary_of + server.secondary_of > 0 || !shortages.is_empty();
+        let is_down = health == ServerCondition::Dead
+            || health == ServerCondition::Stopped && (is_missed || !overview.obstacles.is_empty());
         if is_down && hosts.iter().all(|host| !host.servers.contains(&server.id)) {
             let start = start_server(overview, server.id);
             let advice = partition_advice(overview, server);

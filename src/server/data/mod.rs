@@ -324,8 +324,9 @@ impl MainThread {
             }
             WorkerReport::StopDelayed { sets } => tracing::warn!(
                 sets = sets.len(),
-                "shutdown delayed: no other replica has taken over these key sets yet (see `tandem \
-                 status`); a second signal forces an immediate exit and may lose their data"
+                "shutdown delayed: no other replica has taken over these key sets yet; check in \
+                 `tandem status` that another server runs and has space for them. A second signal \
+                 forces an immediate exit and may lose their data"
             ),
             WorkerReport::Settings(current) => self.writer.submit(StateWrite::Settings(current)),
             WorkerReport::OlderCluster(format) => {

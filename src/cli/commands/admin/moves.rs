@@ -70,7 +70,8 @@ pub fn vacate(context: &CommandContext, request: &ClusterRequest) -> Result<u16,
 /// Only with `replicas = "all"` does a server's departure lower the replication factor.
 fn warn_of_single_replicas(verb: &str) {
     print_stderr(format_args!(
-        "tandem: warning: each key set {verb} only one replica; add a server, or undrain one"
+        "tandem: warning: each key set {verb} only one replica; start or add a server, undrain \
+         one, or free space"
     ));
 }
 
