@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustix::fs::{Stat, fstat, stat};
 use serde_json::json;
 use tandem_backup::export::{ExportError, RdbVersion, RedisTarget, Snapshot};
 use tandem_backup::remote::url::RedisUrl;
@@ -215,7 +216,8 @@ fn write_file(
 }
 
 fn is_standard_output(path: &Path) -> bool {
-    ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].map(Path::new).contains(&path)
+    let id = |it: Stat| (it.st_dev, it.st_ino);
+    path == Path::new("-") || stat(path).is_ok_and(|it| fstat(io::stdout()).map(id) == Ok(id(it)))
 }
 
 fn failure(output: &Path, error: ExportError) -> CommandError {
