@@ -21,7 +21,7 @@ use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 use super::base::{BaseStore, BaseStoreError, CheckpointMeta, MajorCompaction};
 use super::counts::CountTask;
 use super::layers::Tombstones;
-use super::{DurableEngine, GroupCommitBatch, Overlay};
+use super::{DurableEngine, GroupCommitBatch, Overlay, RUNS_MAX};
 
 /// On a nearly full disk, a checkpoint starts once one in this many records has been deleted.
 const RECLAIM_DELETED_DIVISOR: u64 = 64;
@@ -61,9 +61,9 @@ pub struct UnreclaimedDeletes {
 }
 
 impl DurableEngine {
-    /// Sets whether the disk is nearly full.
-    pub fn set_low_on_space(&mut self, is_tight: bool) {
-        self.is_tight = is_tight;
+    /// Sets the free space of a disk that is nearly full, or `None` for any other.
+    pub fn set_low_on_space(&mut self, free_bytes: Option<u64>) {
+        self.low_free_bytes = free_bytes;
     }
 
     /// Sets how many bytes the log may grow beyond the size at which a checkpoint is due.
@@ -145,7 +145,15 @@ impl DurableEngine {
     fn reclaims(&self) -> bool {
         let UnreclaimedDeletes { keys, cleared, is_requested } = self.pending_deletes;
         let many = || keys > 0 && keys >= self.layers.base.count() / RECLAIM_DELETED_DIVISOR;
-        is_requested || self.is_tight && (cleared || many())
+        is_requested
+            || self.low_free_bytes.is_some_and(|free| (cleared || many()) && self.may_add_run(free))
+    }
+
+    /// Level 0 has few runs left while no compaction fits. They are kept for the log, and for the
+    /// deletes after which the remaining data fits in `free_bytes`.
+    fn may_add_run(&self, free_bytes: u64) -> bool {
+        self.layers.base.runs() < RUNS_MAX
+            || self.live_bytes().is_some_and(|live| live - STORE_OVERHEAD_BYTES <= free_bytes)
     }
 
     /// Starts a checkpoint of all effects performed so far. `holdings` is the current state of the

@@ -182,8 +182,8 @@ pub struct DurableEngine {
     reported_capacity: Option<ResyncCapacity>,
     /// Deletes since the last checkpoint that reclaimed space.
     pending_deletes: UnreclaimedDeletes,
-    /// The disk is nearly full, so the space of deleted records must be reclaimed soon.
-    is_tight: bool,
+    /// Set if the disk is nearly full, so that the space of deleted records must be reclaimed soon.
+    low_free_bytes: Option<u64>,
     /// The first log file after the last completed checkpoint.
     log_from: u64,
     /// The key sets with recovered state, until the first checkpoint includes them.
@@ -290,7 +290,7 @@ impl DurableEngine {
             waiting: VecDeque::new(),
             since_checkpoint: log.bytes(),
             pending_deletes: UnreclaimedDeletes::default(),
-            is_tight: false,
+            low_free_bytes: None,
             checkpoint_bytes: CHECKPOINT_FILES * file_bytes,
             lag_bytes: CHECKPOINT_FILES * file_bytes,
             resyncs_max: CONCURRENT_COPIES_MAX,

@@ -187,10 +187,10 @@ impl WorkerRuntime {
         })
     }
 
-    /// Notifies the engine whether the server is nearly full. It then checkpoints earlier, to free
-    /// the space of deleted data.
-    pub fn set_low_on_space(&mut self, machine: &Worker, is_low_on_space: bool) {
-        self.engine.set_low_on_space(is_low_on_space);
+    /// Notifies the engine of the free space if the server is nearly full. It then checkpoints
+    /// earlier, to free the space of deleted data.
+    pub fn set_low_on_space(&mut self, machine: &Worker, free_bytes: Option<u64>) {
+        self.engine.set_low_on_space(free_bytes);
         self.engine.checkpoint_if_due(machine);
     }
 

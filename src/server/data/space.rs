@@ -307,7 +307,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         driver.settle();
         let is_low_on_space = space.level >= SpaceLevel::High;
         if is_low_on_space || before >= SpaceLevel::High {
-            driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
+            let free_bytes = is_low_on_space.then(|| space.capacity.saturating_sub(space.used));
+            driver.with(|machine, runtime| runtime.set_low_on_space(machine, free_bytes));
         }
         reclaim_if_due(&driver, &mut trigger, &context, &space, has_caches);
         // Whole percents are shown, so smaller changes are not reported.

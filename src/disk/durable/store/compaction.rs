@@ -10,7 +10,8 @@
 //! `fjall` limits level 0 only in its own write path, which ingestions bypass, and it runs just one
 //! compaction per ingestion. `lsm-tree` stores a level's run count in one byte, so a store with 256
 //! runs could not be reopened. This module therefore runs compactions, on one thread at a time,
-//! until none is left, and a checkpoint stalls at `RUNS_MAX`. `lsm-tree` chooses the tables.
+//! until none is left, and a checkpoint stalls at `RUNS_MAX`, or at `RUNS_MAX_WHEN_FULL` if no
+//! compaction fits on the disk. `lsm-tree` chooses the tables.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};

@@ -402,7 +402,7 @@ impl BaseStore for FjallStore {
     }
 
     fn runs(&self) -> usize {
-        self.with(|tables| Ok(tables.runs())).unwrap_or_default()
+        self.read(|view| Ok(view.runs())).unwrap_or_default()
     }
 
     fn take_losses(&self) -> Vec<LostRows> {

@@ -34,6 +34,7 @@ pub struct KeyspaceSnapshot {
     count: u64,
     bytes: u64,
     tombstones: u64,
+    runs: usize,
 }
 
 impl KeyspaceSnapshot {
@@ -48,6 +49,7 @@ impl KeyspaceSnapshot {
         };
         let listed = version.iter_tables().map(describe).collect();
         let tombstones = version.iter_tables().map(lsm_tree::Table::tombstone_count).sum();
+        let runs = version.level(0).map_or(0, |level| level.run_count());
         let tables = version.clone();
         let point = move |key: &[u8]| {
             let hash = BloomFilter::get_hash(key);
@@ -78,7 +80,7 @@ impl KeyspaceSnapshot {
         };
         let (count, bytes) = (rows.approximate_len() as u64, rows.disk_space());
         let (point, span) = (Box::new(point), Box::new(span));
-        Some(KeyspaceSnapshot { point, span, tables: listed, count, bytes, tombstones })
+        Some(KeyspaceSnapshot { point, span, tables: listed, count, bytes, tombstones, runs })
     }
 
     /// The tables that may have any of `keys`.
@@ -112,6 +114,11 @@ impl KeyspaceSnapshot {
     /// The number of tombstones in all tables.
     pub fn tombstones(&self) -> u64 {
         self.tombstones
+    }
+
+    /// The number of runs in level 0.
+    pub fn runs(&self) -> usize {
+        self.runs
     }
 
     /// The size of the tables.

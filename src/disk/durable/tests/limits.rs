@@ -4,6 +4,7 @@
 //! checkpoints are written, with and without compaction.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use tandem_protocol::limits::KEY_BYTES_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Op};
@@ -131,6 +132,22 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
     assert!(engine.strain() <= 0.0, "no checkpoint is in progress");
     engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
     assert!(engine.strain() <= 0.0, "the next checkpoint resets the lag");
+}
+
+#[test]
+fn deletes_add_a_run_to_a_full_level_0_only_if_the_remaining_data_fits() {
+    for (runs, free_bytes, is_due) in
+        [(RUNS_MAX - 1, 0, true), (RUNS_MAX, 0, false), (RUNS_MAX, 1 << 20, true)]
+    {
+        let directory = unmerged(runs as u64);
+        let store = FjallStore::open(directory.path(), RESOURCES).expect("the store reopens");
+        let mut engine = super::open(&SimDisk::default()).expect("an empty disk").engine;
+        engine.layers.sizes.record_write(KeySet(0), b"kept", Some(1_000));
+        engine.layers.base = Arc::new(store);
+        engine.pending_deletes.keys = 1;
+        engine.set_low_on_space(Some(free_bytes));
+        assert_eq!(engine.wants_checkpoint(), is_due, "{runs} runs, {free_bytes} bytes");
+    }
 }
 
 #[test]

@@ -145,11 +145,11 @@ impl WorkerStorage {
         }
     }
 
-    /// Notifies the engine whether the disk is nearly full.
-    pub fn set_low_on_space(&mut self, is_low_on_space: bool) {
+    /// Notifies the engine of the free space if the disk is nearly full.
+    pub fn set_low_on_space(&mut self, free_bytes: Option<u64>) {
         match self {
             WorkerStorage::Memory(_) => {}
-            WorkerStorage::Durable(engine, _) => engine.set_low_on_space(is_low_on_space),
+            WorkerStorage::Durable(engine, _) => engine.set_low_on_space(free_bytes),
         }
     }
 

@@ -159,7 +159,7 @@ fn attached() -> WorkerIdentitySource {
 #[test]
 fn a_checkpoint_waits_for_the_replicas() {
     let mut restarted = Restarted::new(Arc::default());
-    restarted.storage.set_low_on_space(true);
+    restarted.storage.set_low_on_space(Some(0));
     let registration = Registration {
         server: ServerId(1),
         workers: Vec::new(),
