@@ -149,10 +149,10 @@ impl DurableEngine {
             || self.low_free_bytes.is_some_and(|free| (cleared || many()) && self.may_add_run(free))
     }
 
-    /// Level 0 has few runs left while no compaction fits. They are kept for the log, and for the
-    /// deletes after which the remaining data fits in `free_bytes`.
+    /// Level 0 exceeds `RUNS_MAX` only if no compaction fits. Its last runs are kept for the log,
+    /// and for the deletes after which the remaining data fits in `free_bytes`.
     fn may_add_run(&self, free_bytes: u64) -> bool {
-        self.layers.base.runs() < RUNS_MAX
+        self.layers.base.runs() <= RUNS_MAX
             || self.live_bytes().is_some_and(|live| live - STORE_OVERHEAD_BYTES <= free_bytes)
     }
 

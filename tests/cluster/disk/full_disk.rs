@@ -199,6 +199,28 @@ fn a_burst_of_large_writes_leaves_the_reserve() {
 }
 
 #[test]
+fn deletes_free_a_disk_on_which_no_compaction_fits() {
+    isolated(|| {
+        let settings = ["checkpoint_log = \"1MiB\"", "suspect = \"2s\"", "grace = \"2s\""];
+        let (_cluster, _disk, client) = start("60m", &settings);
+        let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+        let mut count = 0;
+        // A compaction that fails causes a brief refusal too.
+        wait::until("a full disk", RECOVERY_TIMEOUT, || {
+            while !is_large_refused(&session, count) {
+                count += 1;
+            }
+            (count > 600).then_some(()).ok_or_else(|| format!("{count} keys"))
+        });
+        for number in 10..count {
+            block_on(session.delete(key(number))).expect("deletes continue");
+        }
+        until_level(&client, |level| level == SpaceLevel::Ok);
+        assert_large_values(&session, 10);
+    });
+}
+
+#[test]
 fn a_completely_full_disk_loses_no_write() {
     isolated(|| {
         let (mut cluster, mut disk, client, session) = filled("320m");

@@ -163,15 +163,13 @@ impl FjallStore {
         files::usage(&self.path).map(|usage| usage.capacity.saturating_sub(usage.used)).map_err(io)
     }
 
-    /// Returns once level 0 can take another run. Compacts unless another thread is doing so.
+    /// Returns once level 0 can take another run. Compacts unless another thread is doing so. It
+    /// ignores the backoff, which never ends if another file has filled the disk only briefly.
     fn wait_for_level0_space(&self) -> Result<(), BaseStoreError> {
         while self.with(|tables| Ok(tables.runs()))? >= RUNS_MAX {
             let Some(_running) = self.compactions.try_begin() else { continue };
             let may_exceed = self.with(|tables| Ok(tables.runs()))? < RUNS_MAX_WHEN_FULL;
             let free = self.free_bytes()?;
-            if may_exceed && !self.space_backoff.allows(free) {
-                break;
-            }
             match self.with(FjallDatabase::compact_until_level0_has_space) {
                 Err(BaseStoreError::Full(_)) if may_exceed => {
                     self.space_backoff.on_full(free);
@@ -442,7 +440,7 @@ fn closed() -> BaseStoreError {
 #[cfg(test)]
 mod tests {
     //! Goal: a sync in `lsm-tree` blocks no read, because a blocked worker sends no heartbeats. A
-    //! checkpoint is visible as soon as it is written, and needs no space for a compaction.
+    //! checkpoint is visible as soon as it is written.
     //! Method: one thread reads while the test holds the lock that `lsm-tree` holds during a sync.
     //! Checkpoints are written and read while other threads compact.
 
@@ -494,27 +492,6 @@ mod tests {
         let keys: Vec<_> = page.records.iter().map(|record| &record.key[..]).collect();
         assert_eq!(keys, [b"key"]);
         assert!(count >= 2, "{count}");
-    }
-
-    #[test]
-    fn checkpoints_continue_up_to_a_limit_while_no_compaction_fits() {
-        let directory = tempdir().expect("a temporary directory");
-        let store =
-            FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
-        store.space_backoff.on_full(u64::MAX);
-        let write = |number: usize| {
-            let mut changes = Overlay::new(1);
-            let revision = Revision { loss_epoch: LossEpoch(0), op: Op(number as u64) };
-            changes.put(KeySet(0), b"key", Some(b"value"), revision);
-            store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
-            store.reopen().expect("the manifest is valid");
-            let found = store.get(KeySet(0), b"key").expect("a read");
-            assert_eq!(found.map(|it| it.revision), Some(revision));
-        };
-        (1..=RUNS_MAX_WHEN_FULL).for_each(write);
-        assert_eq!(store.runs(), RUNS_MAX_WHEN_FULL);
-        write(RUNS_MAX_WHEN_FULL + 1);
-        assert!(store.runs() <= RUNS_MAX, "{} runs", store.runs());
     }
 
     #[test]

@@ -137,7 +137,7 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
 #[test]
 fn deletes_add_a_run_to_a_full_level_0_only_if_the_remaining_data_fits() {
     for (runs, free_bytes, is_due) in
-        [(RUNS_MAX - 1, 0, true), (RUNS_MAX, 0, false), (RUNS_MAX, 1 << 20, true)]
+        [(RUNS_MAX, 0, true), (RUNS_MAX + 1, 0, false), (RUNS_MAX + 1, 1 << 20, true)]
     {
         let directory = unmerged(runs as u64);
         let store = FjallStore::open(directory.path(), RESOURCES).expect("the store reopens");
