@@ -10,7 +10,7 @@
 //! and not what the rules allow, so a request that waits without permission is an edge too.
 //!
 //! Rule 62 lets two-phase commit wait for any reservation, but only briefly. Such a wait becomes an
-//! edge when it has outlasted that timeout.
+//! edge when it has outlasted that timeout. No attempt waits for the reply to a late request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, ServerId};
 use tandem_replication::replica::{Wait, WaitParty};
 
+use crate::network::calls::CALL_LINK;
 use crate::world::World;
 
 pub const NAME: &str = "no-deadlock";
@@ -97,7 +98,8 @@ impl NoDeadlock {
                 }
             }
             let reservation = command.and_then(reservation_of).map(WaitParty::Reservation);
-            let owners = attempt.into_iter().chain(reservation);
+            let is_late = matches!(wait.waiter, WaitParty::Request(it) if it.link == CALL_LINK);
+            let owners = attempt.into_iter().chain(reservation).filter(|_| !is_late);
             edges.extend(owners.map(|owner| Wait { waiter: owner, blocker: wait.waiter }));
             edges.insert(wait);
         }
@@ -220,6 +222,15 @@ mod tests {
         assert_eq!(graph.check(probe(1, 0, &prepare(1), &[attempt(2)])), Ok(()));
         assert_eq!(graph.check(probe(0, 0, &prepare(2), &[attempt(3)])), Ok(()));
         assert!(graph.check(probe(0, 0, &prepare(2), &[WaitParty::Task(1), attempt(1)])).is_err());
+    }
+
+    #[test]
+    fn no_attempt_waits_for_its_late_request() {
+        let (mut graph, command) = (NoDeadlock::default(), prepare(2));
+        assert_eq!(graph.check(probe(1, 0, &prepare(1), &[attempt(2)])), Ok(()));
+        let mut late = probe(0, 0, &command, &[attempt(1)]);
+        late.waits[0].0.waiter = WaitParty::Request(RequestHandle { link: CALL_LINK, request: 1 });
+        assert_eq!(graph.check(late), Ok(()));
     }
 
     #[test]
