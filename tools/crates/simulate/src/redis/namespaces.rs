@@ -61,13 +61,16 @@ impl Tenant<'_> {
         let (prefix, mut namespace) = create(self.round, &mut self.rng, &name, &first).await?;
         let (key, list) = (format!("secret{}", self.round.number), "a b c d e f g h i");
         let mut writer = self.log_in(self.far, &first).await?;
-        writer.ask(&format!("SET {key} 1\nSELECT 1\nRPUSH list {list}\nSELECT 0")).await?;
+        let others = format!("SELECT 1\nRPUSH list {list}\nSELECT 0");
+        writer.send(&format!("SET {key} 1\n{others}")).await;
+        let has_failed = matches!(writer.receive("SET").await?, Frame::Error(_));
+        writer.receive(&others).await?;
         let reply = self.round.connect_to(self.far).succeed(&format!("EXISTS {key}")).await;
         let is_hidden = reply.is_none_or(|it| it == Frame::Integer(0));
         self.require(is_hidden, "redis-namespaces", format!("the shared keyspace has {key}"))?;
         if prefix.key_set().is_some() {
             match self.rng.below(5) {
-                0 | 1 => self.subscribe(&first, &mut writer).await,
+                0 | 1 => self.subscribe(&first, &mut writer, has_failed.then_some(&key)).await,
                 2 => self.track_blocked(&first, &mut writer).await,
                 _ => self.track_busy(&first).await,
             };
@@ -113,7 +116,13 @@ impl Tenant<'_> {
     }
 
     /// Each event carries the next number. The subscriber adds key events while messages flow.
-    async fn subscribe(&mut self, password: &str, writer: &mut Connection) -> Option<()> {
+    /// An earlier write of `late_key` has an unknown outcome, and may still cause one.
+    async fn subscribe(
+        &mut self,
+        password: &str,
+        writer: &mut Connection,
+        mut late_key: Option<&str>,
+    ) -> Option<()> {
         let mut subscriber = self.log_in(self.near, password).await?;
         let subscriptions = "SUBSCRIBE room0\nPSUBSCRIBE hall*\nSSUBSCRIBE room1";
         subscriber.send(subscriptions).await;
@@ -142,9 +151,11 @@ impl Tenant<'_> {
                 writer.succeed(&format!("{}\nEXEC", lines.join("\n"))).await?;
             }
             for number in first..sent {
-                let event = timeout(PATIENCE, subscriber.receive("event")).await.ok()??;
-                let Frame::Array(event) = event else { return None };
-                let is_next = event.last() == Some(&Frame::BulkString(number.to_string().into()));
+                let mut event = next_event(&mut subscriber).await?;
+                if late_key.take_if(|key| carries(&event, key)).is_some() {
+                    event = next_event(&mut subscriber).await?;
+                }
+                let is_next = carries(&event, &number.to_string());
                 self.require(is_next, "redis-event-order", format!("event {number} is {event:?}"))?;
                 self.count(Count::RedisOrderedEvents);
             }
@@ -223,4 +234,15 @@ impl Tenant<'_> {
         self.count(Count::RedisOrderedEvents);
         Some(())
     }
+}
+
+async fn next_event(subscriber: &mut Connection) -> Option<Vec<Frame>> {
+    match timeout(PATIENCE, subscriber.receive("event")).await.ok()?? {
+        Frame::Array(event) => Some(event),
+        _ => None,
+    }
+}
+
+fn carries(event: &[Frame], text: &str) -> bool {
+    matches!(event.last(), Some(Frame::BulkString(last)) if last == text.as_bytes())
 }
