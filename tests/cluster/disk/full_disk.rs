@@ -204,14 +204,16 @@ fn deletes_free_a_disk_on_which_no_compaction_fits() {
         let settings = ["checkpoint_log = \"1MiB\"", "suspect = \"2s\"", "grace = \"2s\""];
         let (_cluster, _disk, client) = start("60m", &settings);
         let session = client.session().with_timeout(RECOVERY_TIMEOUT);
-        let mut count = 0;
         // A compaction that fails causes a brief refusal too.
-        wait::until("a full disk", RECOVERY_TIMEOUT, || {
-            while !is_large_refused(&session, count) {
-                count += 1;
-            }
-            (count > 600).then_some(()).ok_or_else(|| format!("{count} keys"))
-        });
+        let mut count = 600;
+        for number in 0..count {
+            wait::until("a stored value", RECOVERY_TIMEOUT, || {
+                (!is_large_refused(&session, number)).then_some(()).ok_or_else(|| "full".to_owned())
+            });
+        }
+        while !is_large_refused(&session, count) {
+            count += 1;
+        }
         for number in 10..count {
             block_on(session.delete(key(number))).expect("deletes continue");
         }
