@@ -116,7 +116,10 @@ impl Repair {
             Some(old) if old.finished.is_some() || old.pair() != new.pair() => new,
             // The operator may have restarted the server, or freed space, to remove the cause.
             Some(old) if old.is_stalled && (old.learner != learner || old.ran_out_of_space) => new,
-            Some(old) => CopyProgress { learner, last_check: state.now, ..old },
+            // A pair is unordered, so the two servers may have swapped their roles.
+            Some(old) => {
+                CopyProgress { primary: new.primary, learner, last_check: state.now, ..old }
+            }
             None => new,
         });
     }

@@ -557,6 +557,22 @@ fn a_stop_copies_what_fits_below_space_high_or_in_memory_below_space_hard() {
 }
 
 #[test]
+fn a_copy_stalls_after_an_unfinished_one_in_the_other_direction() {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
+    cluster.fake(1).stalled_learners.insert(ServerId(2));
+    cluster.kill(2);
+    cluster.start(ServerId(2));
+    assert_eq!(copy_commands(&mut cluster, SECOND.scaled(3, 1)).0, [2].into());
+    cluster.kill(1);
+    cluster.run(SECOND);
+    cluster.ask(ClusterRequest::Revive { sets: vec![SET] });
+    cluster.fake(2).stalled_learners.insert(ServerId(1));
+    cluster.start(ServerId(1));
+    cluster.run(cluster.settings.stall_timeout() + SECOND.scaled(3, 1));
+    assert_eq!(obstacles(&cluster), [stalled(2, 1)]);
+}
+
+#[test]
 fn an_in_memory_substitute_keeps_its_copy_above_space_high() {
     let mut cluster = MetaHarness::initialized(settings(3, 1, 1));
     cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
