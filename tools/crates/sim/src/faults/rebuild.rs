@@ -10,9 +10,11 @@ use tandem_metaserver::rebuild::{
     RebuildBlocker, RebuildRound, RebuildSettings, RebuiltState, RestartedServer,
 };
 use tandem_protocol::message::{ToMeta, ToServer};
-use tandem_protocol::records::{LossRow, MetaRecord, SetRow};
+use tandem_protocol::records::{LossReservation, LossRow, MetaRecord, SetRow};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, WorkerId};
+use tandem_protocol::token::LOSS_EPOCH_JUMP;
+use tandem_protocol::types::{Incarnation, LinkId, LossEpoch, Member, ServerId, WorkerId};
+use tandem_protocol::view::SetState;
 
 use crate::network::{Channel, Payload};
 use crate::oracle::Fact;
@@ -143,6 +145,7 @@ impl World {
 
     fn install(&mut self, mut rebuilt: RebuiltState) {
         self.lost_state = None;
+        self.give_up_forgotten_sets(&mut rebuilt);
         self.counts.add(Count::Rebuilds, 1);
         if !rebuilt.given_up.is_empty() {
             self.counts.add(Count::RebuildsWithLoss, 1);
@@ -159,6 +162,35 @@ impl World {
         }
         self.overwrite(rebuilt.records);
         self.forget_unused_loss_epochs();
+    }
+
+    /// A lost key set reopens without its earlier members, so only servers that were destroyed
+    /// afterwards may have known that. No rebuild can tell (rule 17), so the world gives it up.
+    fn give_up_forgotten_sets(&self, rebuilt: &mut RebuiltState) {
+        let mut losses = Vec::new();
+        for record in &mut rebuilt.records {
+            if let MetaRecord::Set(row) = record
+                && row.state != SetState::Lost
+                && let Some(known) = &mut row.configuration
+                && let Some(&epoch) = self.opened.get(&row.set)
+                && let Some(served) = self.truth.history.get(&(row.set, epoch))
+                && served.loss_epoch > known.loss_epoch
+                && !served.members().any(|it| self.truth.is_alive(it))
+                && self.members_with_data(row.set, served).is_empty()
+            {
+                (known.primary, known.secondaries) = (served.primary, Vec::new());
+                (row.state, row.target) = (SetState::Lost, vec![served.primary.server]);
+                let loss_epoch = LossEpoch(served.loss_epoch.0 + LOSS_EPOCH_JUMP);
+                let offered = Some(LossReservation { server: None, loss_epoch });
+                losses.push(LossRow { set: row.set, offered, ..LossRow::default() });
+            }
+        }
+        for loss in losses {
+            rebuilt.lost.push(loss.set);
+            rebuilt.given_up.push(loss.set);
+            rebuilt.records.retain(|it| !matches!(it, MetaRecord::Loss(it) if it.set == loss.set));
+            rebuilt.records.push(MetaRecord::Loss(loss));
+        }
     }
 
     /// The lost servers may have served loss epochs beyond the margin of a rebuild, as after a
