@@ -174,5 +174,10 @@ fn an_empty_server_receives_nothing_while_it_is_not_connected() {
         cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: false });
         cluster.run(SECOND.scaled(5, 1));
         assert!(cluster.is_redundant(), "everywhere: {everywhere}");
+        cluster.ask(ClusterRequest::SetCopies { copies: 3 });
+        cluster.run(SECOND);
+        let is_placed = |record: &MetaRecord| matches!(record, MetaRecord::Set(row) if row.target.contains(&ServerId(3)));
+        let latest = cluster.disk.iter().rfind(|it| matches!(it, MetaRecord::Set(_)));
+        assert!(!latest.is_some_and(is_placed), "everywhere: {everywhere}");
     }
 }
