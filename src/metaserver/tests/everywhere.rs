@@ -176,8 +176,11 @@ fn an_empty_server_receives_nothing_while_it_is_not_connected() {
         assert!(cluster.is_redundant(), "everywhere: {everywhere}");
         cluster.ask(ClusterRequest::SetCopies { copies: 3 });
         cluster.run(SECOND);
-        let is_placed = |record: &MetaRecord| matches!(record, MetaRecord::Set(row) if row.target.contains(&ServerId(3)));
-        let latest = cluster.disk.iter().rfind(|it| matches!(it, MetaRecord::Set(_)));
-        assert!(!latest.is_some_and(is_placed), "everywhere: {everywhere}");
+        let Some(MetaRecord::Set(latest)) =
+            cluster.disk.iter().rfind(|it| matches!(it, MetaRecord::Set(_)))
+        else {
+            panic!("no key set is stored");
+        };
+        assert!(!latest.target.contains(&ServerId(3)), "everywhere: {everywhere}");
     }
 }
