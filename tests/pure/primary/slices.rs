@@ -4,7 +4,7 @@
 
 use tandem_protocol::collections::set::{SetOperation, SetReply};
 use tandem_protocol::collections::{CollectionId, Operation, OperationReply};
-use tandem_protocol::message::{Refusal, StepResult};
+use tandem_protocol::message::{Condition, Refusal, Requirement, StepResult};
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_sim::clients::collections::standalone;
 
@@ -134,6 +134,23 @@ fn a_write_is_refused_if_the_server_becomes_full_between_its_slices() {
     node.turn(WorkerInput::Space { space });
     assert_eq!(node.finish(sent).0, Reply::Refused(Refusal::Busy));
     assert_eq!(node.stored(&key(0, 0)), None);
+}
+
+#[test]
+fn a_consumer_is_refused_if_the_reserve_runs_out_between_its_slices() {
+    for (used, is_stored) in [(970, true), (990, false)] {
+        let mut node = node();
+        let full = SpaceUsage { level: SpaceLevel::Hard, capacity: 1_000, ..SpaceUsage::default() };
+        node.turn(WorkerInput::Space { space: SpaceUsage { used: 960, ..full } });
+        let stats = std::iter::repeat_n(Step::stat(key(0, 0)), 1_000);
+        let steps = [put(&key(0, 0), "new")].into_iter().chain(stats).collect();
+        let conditions = vec![Condition { key: key(0, 0), requires: Requirement::Draining }];
+        let (batch, role) = (Batch { conditions, steps }, BatchRole::Standalone);
+        let sent = node.start(Command::Batch(Box::new(BatchCommand { batch, role })));
+        node.turn(WorkerInput::Space { space: SpaceUsage { used, ..full } });
+        assert_eq!(node.finish(sent).0 != Reply::Refused(Refusal::Busy), is_stored, "{used}");
+        assert_eq!(node.stored(&key(0, 0)).is_some(), is_stored, "{used}");
+    }
 }
 
 #[test]

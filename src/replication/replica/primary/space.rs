@@ -35,7 +35,7 @@ pub struct SpaceShortage {
     /// Set only if there are caches. The rest of this server's space is kept for other keys.
     pub nearly_full: Option<ServerId>,
     /// A full server has no space left for consumers either.
-    is_exhausted: bool,
+    pub is_exhausted: bool,
 }
 
 impl SpaceShortage {

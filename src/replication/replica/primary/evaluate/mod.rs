@@ -440,11 +440,13 @@ impl Primary {
 
     pub(super) fn batch_start(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> BatchStart {
         let revision = state.revision_at(self.ops.next_op(state, ctx));
+        let shortage = self.shortage(ctx);
         BatchStart {
             clock: ctx.clock,
             revision,
             first_sequence: self.requests.tasks.reserved_ids.first_free(revision),
-            is_full: self.shortage(ctx).full.is_some(),
+            is_full: shortage.full.is_some(),
+            is_exhausted: shortage.is_exhausted,
             records_events: state.records_key_events(),
         }
     }
@@ -467,6 +469,7 @@ impl Primary {
         let Command::Batch(command) = &queued.request.command else { return false };
         // These steps may grow, even if the server was full before and is full again afterwards.
         progress.start.is_full &= shortage.full.is_some();
+        progress.start.is_exhausted &= shortage.is_exhausted;
         // As in Redis, time stands still during a batch.
         let clock = std::mem::replace(&mut ctx.clock, progress.start.clock);
         let may_have_expired =

@@ -60,6 +60,8 @@ pub struct BatchStart {
     /// The sequence number in the `CollectionId` of the first step.
     pub first_sequence: u32,
     pub is_full: bool,
+    /// The reserve for consumers is used up too.
+    pub is_exhausted: bool,
     pub records_events: bool,
 }
 
@@ -123,6 +125,7 @@ impl BatchStart {
     pub fn is_outdated(&self, now: &BatchStart, stores: bool) -> bool {
         self.revision.loss_epoch != now.revision.loss_epoch
             || now.is_full && !self.is_full && stores
+            || now.is_exhausted && !self.is_exhausted && stores
             || now.records_events && !self.records_events
     }
 }
