@@ -53,8 +53,29 @@ impl ScriptTrace {
         mark_merged(&mut merged, self.transactions.iter().copied());
         let execution = run(self.steps.clone());
         let changes = entry.map(|entry| state.logical_changes(&entry.data_rows()));
-        execution.has_results(&self.results)
+        execution.has_results(&self.renumbered_results(state))
             && are_same(execution.changes.values(), changes.iter().flatten(), state, now.is_some())
             && entry.is_none_or(|entry| run(merged).has_versions(&entry.versions))
+    }
+
+    /// A script reads uncommitted writes too. `recover` may commit those, and the script's own
+    /// entry, with the same ops in a higher loss epoch (rule 12).
+    fn renumbered_results(&self, state: &State) -> Vec<StepResult> {
+        let mut results = self.results.clone();
+        for (step, result) in self.steps.iter().zip(&mut results) {
+            let revision = match result {
+                StepResult::Found(_, it) | StepResult::Stat(it) | StepResult::WrongKind(it) => {
+                    it.revision.as_mut()
+                }
+                StepResult::Collection(_, revision) => revision.as_mut(),
+                _ => None,
+            };
+            if let Some((seen, stored)) = revision.zip(state.keys.get(&step.key))
+                && seen.op == stored.revision.op
+            {
+                seen.loss_epoch = seen.loss_epoch.max(stored.revision.loss_epoch);
+            }
+        }
+        results
     }
 }
