@@ -38,7 +38,7 @@ fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
     cluster.append_config(&rules);
     let sidecar = Sidecar::start(&cluster, &[]);
     let mut redis = sidecar.connect();
-    until_error(&mut redis, "SCAN 0", "NOPERM");
+    until_error(&mut redis, "GET other/0", "NOPERM");
     // Another scan takes the first bookmark of the new process.
     page(&mut redis, "0", "MATCH app/* COUNT 200", &mut BTreeSet::new());
     while cursor != "0" {
