@@ -17,17 +17,32 @@ pub struct SettingsKept {
     history: BTreeMap<u64, BTreeSet<String>>,
     /// Entries that the operator has tried to remove.
     removals: BTreeSet<String>,
+    /// The start of the entries of each namespace that the operator has tried to delete.
+    deletions: BTreeSet<String>,
 }
 
 /// Each password of a namespace is an entry, and a live namespace has at least one.
 pub fn entries_of(prefix: NamespacePrefix, namespace: &Namespace) -> impl Iterator<Item = String> {
-    let id = prefix.id();
-    namespace.passwords.iter().map(move |it| format!("namespace {id} with {}", it.0.escape_ascii()))
+    let start = start_of_entries(prefix);
+    namespace.passwords.iter().map(move |it| format!("{start}{}", it.0.escape_ascii()))
+}
+
+fn start_of_entries(prefix: NamespacePrefix) -> String {
+    format!("namespace {} with ", prefix.id())
 }
 
 impl SettingsKept {
     pub fn expect_removal(&mut self, entry: String) {
         self.removals.insert(entry);
+    }
+
+    /// It also removes the passwords of an update that is still on its way.
+    pub fn expect_deletion(&mut self, prefix: NamespacePrefix) {
+        self.deletions.insert(start_of_entries(prefix));
+    }
+
+    fn may_disappear(&self, entry: &str) -> bool {
+        self.removals.contains(entry) || self.deletions.iter().any(|it| entry.starts_with(it))
     }
 
     /// The highest durable version.
@@ -53,7 +68,7 @@ impl SettingsKept {
         let entries: BTreeSet<_> =
             revoked.chain(written.settings.identities.clone()).chain(namespaces).collect();
         let last = self.history.values().next_back().cloned().unwrap_or_default();
-        if let Some(lost) = last.difference(&entries).find(|it| !self.removals.contains(*it)) {
+        if let Some(lost) = last.difference(&entries).find(|it| !self.may_disappear(it)) {
             return Err(format!("version {version} lacks {lost}, which was never removed"));
         }
         let was_removed = |entry: &&String| self.history.values().any(|it| it.contains(*entry));

@@ -35,6 +35,9 @@ impl World {
             }
             if let Some(check) = self.settings_check() {
                 removed.into_iter().for_each(|entry| check.expect_removal(entry));
+                if matches!(change, NamespaceChange::Delete { .. }) {
+                    check.expect_deletion(prefix);
+                }
             }
         }
         self.ask_metaserver(ClusterRequest::Settings(SettingsRequest::Namespace(change)));
