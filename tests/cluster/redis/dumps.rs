@@ -167,9 +167,15 @@ fn an_export_is_the_only_output_and_fails_without_a_reader() {
         let mut command = cluster.client(CLIENT);
         command.args(["export", "--rdb", path]).stdout(output).output().expect("the binary runs")
     };
-    let (link, file) = (cluster.directory().join("link"), cluster.directory().join("file"));
-    std::os::unix::fs::symlink("file", &link).expect("the directory is writable");
-    assert!(export(&link.display().to_string(), Stdio::null()).status.success());
+    let symlink = |target: &str, name: &str| {
+        let path = cluster.directory().join(name);
+        std::os::unix::fs::symlink(target, &path).expect("the directory is writable");
+        path.display().to_string()
+    };
+    assert_eq!(export(&symlink("cycle", "cycle"), Stdio::null()).status.code(), Some(2));
+    symlink("file", "inner");
+    assert!(export(&symlink("inner", "link"), Stdio::null()).status.success());
+    let file = cluster.directory().join("file");
     let expected = std::fs::read(file).expect("the link's target has been created");
     for path in ["-", "/dev/stdout"] {
         assert_eq!(export(path, Stdio::piped()).stdout.len(), expected.len(), "{path}");

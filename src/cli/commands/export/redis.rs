@@ -201,9 +201,7 @@ fn write_file(
             return write(&File::options().write(true).open(path)?);
         }
         // A symbolic link stays, and its target is replaced.
-        let linked =
-            path.read_link().map_or_else(|_| path.to_owned(), |it| path.with_file_name(it));
-        let target = path.canonicalize().or_else(|_| std::path::absolute(linked))?;
+        let target = resolve_links(path)?;
         let directory = target.parent().unwrap_or(Path::new("/"));
         let file = tempfile::NamedTempFile::new_in(directory)?;
         let keys = write(file.as_file())?;
@@ -213,6 +211,18 @@ fn write_file(
         Ok(keys)
     };
     replace().map_err(|error| failure(path, error))
+}
+
+/// Like `canonicalize`, but the file need not exist yet.
+fn resolve_links(path: &Path) -> io::Result<PathBuf> {
+    match (path.canonicalize(), path.read_link()) {
+        // A cycle of links is a different error, so this ends.
+        (Err(error), linked) if error.kind() == io::ErrorKind::NotFound => match linked {
+            Ok(linked) => resolve_links(&path.with_file_name(linked)),
+            Err(_) => std::path::absolute(path),
+        },
+        (resolved, _) => resolved,
+    }
 }
 
 fn is_standard_output(path: &Path) -> bool {
