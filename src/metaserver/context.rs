@@ -137,6 +137,14 @@ impl ClusterStateRef<'_> {
 
 /// Queries about key sets.
 impl ClusterStateRef<'_> {
+    /// Whether all members of `set` are shutting down, so that another server has to hold it.
+    pub(crate) fn needs_substitute(&self, set: KeySet) -> bool {
+        self.ledger.configuration(set).is_some_and(|configuration| {
+            self.ledger.is_leaving(configuration.primary.server)
+                && !configuration.members().any(|it| self.is_available(it))
+        })
+    }
+
     /// The latest heartbeat report of `member` on its replica of `set`, if it is recent.
     pub(crate) fn report(&self, member: Member, set: KeySet) -> Option<ReplicaHeartbeat> {
         self.detector.recent_report(self.now, self.ledger, member, set)

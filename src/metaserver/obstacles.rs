@@ -89,7 +89,19 @@ impl StatusReporter<'_> {
         };
         // Placement does not look for receivers during the grace period.
         !state.in_grace_period()
-            && (row.target.len() < replicas || row.target.iter().any(is_unwanted))
+            && (row.target.len() < replicas
+                || row.target.iter().any(is_unwanted)
+                || self.blocks_stop(row.set))
+    }
+
+    /// Whether an in-memory server cannot stop, because no other server takes its last replica.
+    fn blocks_stop(&self, set: KeySet) -> bool {
+        let StatusReporter { state, placement, repair, .. } = *self;
+        !state.options.durable
+            && state.needs_substitute(set)
+            && state.missing_replicas(set).next().is_none()
+            && repair.running_substitute(state, set).is_none()
+            && placement.substitute(state, repair, set, &BTreeMap::new()).is_none()
     }
 
     fn stalled_handover(&self, set: KeySet, from: ServerId) -> Option<Obstacle> {

@@ -151,10 +151,7 @@ impl Repair {
             )
         });
         best.map(|(learner, _)| learner).or_else(|| {
-            // If all members are shutting down, another server has to hold the key set meanwhile.
-            let needs_substitute = state.ledger.is_leaving(configuration.primary.server)
-                && !configuration.members().any(|it| state.is_available(it));
-            needs_substitute.then(|| placement.substitute(state, self, set, incoming))?
+            state.needs_substitute(set).then(|| placement.substitute(state, self, set, incoming))?
         })
     }
 

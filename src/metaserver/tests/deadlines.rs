@@ -539,6 +539,20 @@ fn a_stopping_server_copies_nothing_to_a_server_that_it_would_fill() {
 }
 
 #[test]
+fn an_in_memory_stop_without_a_receiver_has_an_obstacle() {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 1));
+    cluster.send(1, ToMeta::SetSizes(vec![(SET, DataSize { keys: 1, bytes: 30 << 30 })]));
+    report_use(&mut cluster, 2, 75);
+    cluster.fake(1).stalled_learners.insert(ServerId(2));
+    cluster.send(1, ToMeta::Leaving);
+    cluster.run(SECOND.scaled(5, 1));
+    assert_eq!(obstacles(&cluster), [Obstacle::NoReceiver]);
+    report_use(&mut cluster, 2, 1);
+    assert_eq!(copy_commands(&mut cluster, SECOND).0, [2].into());
+    assert_eq!(obstacles(&cluster), []);
+}
+
+#[test]
 fn a_stop_copies_what_fits_below_space_high_or_in_memory_below_space_hard() {
     for (durable, used, expected) in [(true, 81, 2), (false, 81, 4), (false, 86, 2), (false, 90, 1)]
     {
