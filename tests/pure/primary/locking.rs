@@ -141,20 +141,42 @@ fn waiters_are_served_in_order_and_a_prepare_that_may_not_wait_conflicts() {
     assert_eq!(node.stored(&a), Some("123".into()));
 }
 
+/// Sends a request and its retry.
+fn send_twice(node: &mut Node, command: Command) -> [Sent; 2] {
+    let input = node.request(command);
+    let WorkerInput::Request { handle, request } = input else { panic!("{input:?}") };
+    [(); 2].map(|()| {
+        node.requests += 1;
+        let handle = RequestHandle { request: node.requests, ..handle };
+        node.input(WorkerInput::Request { handle, request: request.clone() });
+        Sent(node.requests)
+    })
+}
+
+#[test]
+fn a_retry_of_a_prepare_does_not_wait_for_the_expiry_of_a_key_that_it_has_locked() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    node.call(Command::PutWithTtl { key: a.clone(), value: "v".into(), ttl_ms: 50 });
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: true, timeout_ms: 500 };
+    node.held_reads = Some(Vec::new());
+    let copies = send_twice(&mut node, in_role(batch([Step::get(a)]), role));
+    let reads = node.held_reads.take().into_iter().flatten();
+    for (copy, read) in copies.into_iter().zip(reads) {
+        node.input(node.store.read(read));
+        assert!(node.is_answered(copy));
+        node.run_for(100);
+    }
+    let [first, retry] = copies.map(|copy| node.reply(copy).map(results));
+    assert!(first.is_some() && first == retry, "{first:?}, {retry:?}");
+}
+
 #[test]
 fn a_retry_of_a_waiting_prepare_does_not_wait_for_its_own_lock() {
     let (mut node, a) = (Node::new(), key(0, 0));
     let (holder, waiter) = (node.begin(), node.begin());
     node.prepare(holder, batch([put(&a, "holder")]));
     let role = BatchRole::Prepare { id: waiter, may_wait: true, timeout_ms: 500 };
-    let input = node.request(in_role(batch([put(&a, "waiter")]), role));
-    let WorkerInput::Request { handle, request } = input else { panic!("{input:?}") };
-    let copies = [(); 2].map(|()| {
-        node.requests += 1;
-        let handle = RequestHandle { request: node.requests, ..handle };
-        node.input(WorkerInput::Request { handle, request: request.clone() });
-        Sent(node.requests)
-    });
+    let copies = send_twice(&mut node, in_role(batch([put(&a, "waiter")]), role));
     node.abort(holder, KeySet(0));
     for copy in copies {
         let outcome = node.reply(copy).map(outcome);

@@ -1,6 +1,6 @@
 //! Moves tasks from their keys to the store and on to their evaluation: see `task`.
 
-use tandem_protocol::message::{Command, DeclineReason, Outcome, Refusal};
+use tandem_protocol::message::{BatchRole, Command, DeclineReason, Outcome, Refusal};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
@@ -140,7 +140,20 @@ impl Primary {
         self.continue_task(state, ctx, ticket);
     }
 
-    fn on_loaded(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, task: Task) {
+    fn on_loaded(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut task: Task,
+    ) {
+        // A prepare and its retry can read shared keys at the same time. The slower one must not
+        // wait for the expiry of a key that the other has locked (rule 37).
+        if matches!(task.job.role(), Some(BatchRole::Prepare { .. }))
+            && let Job::Request(queued) = &mut task.job
+            && !self.check_write(state, ctx, queued)
+        {
+            return;
+        }
         if let Some(queued) = task.job.request().filter(|_| !ctx.policy.caches.is_empty()) {
             note_uses(state, ctx, &queued.request.command, &task.rows);
         }
