@@ -4,6 +4,7 @@
 //! invariants compare the replicas.
 
 use tandem_protocol::message::Command;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId, Value};
 use tandem_replication::replica::Replica;
@@ -24,9 +25,10 @@ struct Pair {
 }
 
 impl Pair {
-    /// A key set with `KEYS` keys, whose secondary has been killed and removed.
-    fn without_secondary() -> Pair {
-        let mut settings = WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) };
+    /// A key set with `KEYS` keys.
+    fn new(min_write_copies: u16) -> Pair {
+        let mut settings =
+            WorldSettings { durable: true, min_write_copies, ..WorldSettings::quiet(2, 2, 1) };
         settings.limits.chunk_items_max = 1;
         let mut world = start_cluster(settings);
         let client = world.add_client(None, None);
@@ -37,10 +39,26 @@ impl Pair {
         keys.sort();
         let mut pair = Pair { world, client, keys, primary, learner };
         (0..KEYS).for_each(|index| pair.put(index));
-        pair.world.kill(Node::Server(learner));
-        pair.world.until_copies(1);
-        pair.world.milestones.clear();
         pair
+    }
+
+    fn without_secondary() -> Pair {
+        let mut pair = Pair::new(1);
+        pair.remove_secondary();
+        pair
+    }
+
+    fn remove_secondary(&mut self) {
+        self.world.kill(Node::Server(self.learner));
+        self.world.until_copies(1);
+        self.world.milestones.clear();
+    }
+
+    /// No client makes this write, so the deduplication table does not have its epoch.
+    fn expire_key(&mut self) {
+        let key = self.keys[0].clone();
+        self.world.call(self.client, Command::PutWithTtl { key, value: "x".into(), ttl_ms: 100 });
+        self.world.until("the expiry", |world| world.truth.state(SET).keys.len() < KEYS);
     }
 
     fn put(&mut self, index: usize) {
@@ -145,19 +163,45 @@ fn a_returning_replica_keeps_its_data_across_another_restart() {
     assert!(chunks <= 45, "{chunks} chunks");
 }
 
-/// No client has made the last write, so the deduplication table does not have its epoch.
+#[test]
+fn a_resync_below_the_write_floor_continues_after_a_stall() {
+    let mut pair = Pair::new(2);
+    pair.expire_key();
+    pair.remove_secondary();
+    pair.world.wipe(pair.learner);
+    pair.world.start(Node::Server(pair.learner));
+    pair.until_chunks(KEYS / 2);
+    pair.world.inject(Fault::Stall(pair.learner, Span::from_millis(4_000)));
+    let chunks = pair.finish();
+    assert!(chunks <= KEYS * 6 / 5, "{chunks} chunks for {KEYS} keys");
+}
+
+/// Each range would count as progress, and postpone the choice of another server (rule 80).
+#[test]
+fn a_full_learner_gets_no_range_in_another_attempt() {
+    let mut pair = Pair::without_secondary();
+    pair.world.wipe(pair.learner);
+    pair.world.start(Node::Server(pair.learner));
+    pair.until_chunks(KEYS / 2);
+    pair.world.inject(Fault::Space(pair.learner, SpaceLevel::Hard));
+    pair.world.run(Span::from_millis(100));
+    let (keys, chunks) = (pair.values(pair.learner).len(), stored_chunks(&pair.world));
+    pair.world.inject(Fault::Stall(pair.learner, Span::from_millis(4_000)));
+    pair.put(0);
+    pair.until_chunks(chunks + 1);
+    pair.world.run(Span::from_millis(500));
+    assert_eq!(pair.values(pair.learner).len(), keys);
+}
+
 #[test]
 fn a_copy_that_starts_after_an_expiry_is_kept_across_a_restart() {
     let mut pair = Pair::without_secondary();
-    let (key, learner) = (pair.keys[0].clone(), Node::Server(pair.learner));
-    pair.world.call(pair.client, Command::PutWithTtl { key, value: "x".into(), ttl_ms: 100 });
-    pair.world.until("the expiry", |world| world.truth.state(SET).keys.len() < KEYS);
+    let learner = Node::Server(pair.learner);
+    pair.expire_key();
     pair.world.wipe(pair.learner);
     pair.world.start(learner);
     pair.world.until("the first resync", World::is_fully_replicated);
-    pair.world.kill(learner);
-    pair.world.until_copies(1);
-    pair.world.milestones.clear();
+    pair.remove_secondary();
     pair.world.start(learner);
     let chunks = pair.finish();
     assert!(chunks < 5, "{chunks} chunks");

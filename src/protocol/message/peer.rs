@@ -134,7 +134,7 @@ pub enum PeerMessage {
     /// reads. `asked` echoes the request.
     ReadIndex { asked: Time, sets: Vec<(KeySet, Epoch, Op)> },
     /// The first committed write of each epoch, for a secondary that was initialized by a copy run.
-    /// Follows the first message of `epoch`.
+    /// Follows the first message of `epoch`, or of a copy run below `min_write_copies`.
     History { set: KeySet, epoch: Epoch, starts: Vec<LogEntryId> },
     /// The primary has watches, so the receiver must keep a watch history for this long.
     Watched { set: KeySet, keep: Span },

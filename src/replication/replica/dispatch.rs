@@ -166,6 +166,9 @@ impl Replica {
             (ReplicaRole::Secondary(secondary), PeerMessage::History { epoch, starts, .. }) => {
                 secondary.on_history(state, sender, epoch, &starts);
             }
+            (ReplicaRole::Learner(learner), PeerMessage::History { epoch, starts, .. }) => {
+                learner.on_history(state, sender, epoch, &starts);
+            }
             (ReplicaRole::Learner(learner), PeerMessage::CopyOutcomes { run, outcomes, .. }) => {
                 learner.on_outcomes(state, ctx, sender, run, outcomes);
             }

@@ -75,7 +75,6 @@ impl Primary {
         let Some(follower) = self.followers.get_mut(member) else { return };
         let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
         let set = state.set;
-        let epoch = configuration.epoch;
         let committed = state.log.committed();
         let prepared = state.log.prepared();
         ctx.send_clock(link, set);
@@ -85,10 +84,7 @@ impl Primary {
         ctx.send(link, set, start);
         if !follower.is_learner() {
             (follower.sent, follower.commit_sent) = (committed, committed);
-            let starts: Vec<LogEntryId> = state.log.history().starts().collect();
-            if !starts.is_empty() {
-                ctx.send(link, set, PeerMessage::History { set, epoch, starts });
-            }
+            send_history(state, ctx, link);
         }
         self.requests.watches.share_history(state, ctx, follower);
         state.mark_dirty(ctx);
@@ -287,4 +283,13 @@ fn announce_resignation(
     }
     ctx.send_meta(ToMeta::Resigned { set, epoch, member });
     ctx.note(WorkerEvent::Resigned { set, epoch });
+}
+
+/// Tells a follower where the epochs of the committed log started.
+pub(super) fn send_history(state: &ReplicaState, ctx: &mut ReplicaContext<'_>, link: LinkId) {
+    let (set, epoch) = (state.set, state.epoch());
+    let starts: Vec<LogEntryId> = state.log.history().starts().collect();
+    if !starts.is_empty() {
+        ctx.send(link, set, PeerMessage::History { set, epoch, starts });
+    }
 }

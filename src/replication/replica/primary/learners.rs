@@ -5,6 +5,7 @@ use std::rc::Rc;
 use tandem_protocol::types::{CopyRunId, LinkId, Member, RecoveryId, ReplicationLogEntry};
 
 use super::Primary;
+use super::epoch::send_history;
 use super::progress::FollowerProgress;
 use super::replicate::send_new_entries;
 use super::resync::{ChunkSender, Resync};
@@ -72,6 +73,10 @@ impl Primary {
         if state.log.prepared() == committed {
             let known = EpochHistory::starting_at(committed, &state.dedup.snapshot());
             self.unidentified_op = known.epoch_of(committed).is_none().then_some(committed);
+            // Below the write floor no entry may commit, so the learner gets the epoch directly.
+            if self.unidentified_op.is_some() && state.is_below_write_floor(ctx.limits) {
+                send_history(state, ctx, link);
+            }
             self.identify_history(state, ctx);
         }
     }

@@ -127,7 +127,8 @@ pub struct ChunkSender<'a> {
     state: &'a ReplicaState,
     learner: Member,
     link: LinkId,
-    is_full: bool,
+    is_full_for_ranges: bool,
+    is_full_for_changes: bool,
     last_heard: &'a mut Time,
     reads: &'a mut PendingStoreReads,
 }
@@ -148,16 +149,25 @@ impl<'a> ChunkSender<'a> {
         let resync = resync.as_mut()?;
         // As with writes, the reserve covers what is less than a burst (rule 16).
         let is_burst = resync.copied.bytes >= BURST_BYTES_MIN as u64;
-        let sends_ranges =
-            resync.chunks().is_some_and(|it| matches!(it.cursor, ResyncCursor::Records(_)));
         // It also covers the writes that a returning replica has missed. Otherwise a full server
         // that restarts could never rejoin (rule 80).
-        let is_full = if state.log.committed() == Op(0) || resync.base.is_some() && !sends_ranges {
-            lacks_reserve && is_burst
+        let is_full_for_changes = lacks_reserve && is_burst;
+        let is_full_for_ranges = if state.log.committed() == Op(0) {
+            is_full_for_changes
         } else {
             is_full || awaits_measurement && is_burst
         };
-        Some(ChunkSender { resync, state, learner, link: (*link)?, is_full, last_heard, reads })
+        let link = (*link)?;
+        Some(ChunkSender {
+            resync,
+            state,
+            learner,
+            link,
+            is_full_for_ranges,
+            is_full_for_changes,
+            last_heard,
+            reads,
+        })
     }
 
     /// Ends the read of a chunk. `None` if its attempt is no longer running.
@@ -242,8 +252,12 @@ impl<'a> ChunkSender<'a> {
 
     /// Reads the next chunk if flow control allows it. A full learner pauses the resync.
     fn read_next_chunk(self, ctx: &mut ReplicaContext<'_>) {
-        let ChunkSender { resync, state, learner, link, is_full, reads, .. } = self;
+        let ChunkSender { resync, state, learner, link, reads, .. } = self;
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
+        let is_full = match chunks.cursor {
+            ResyncCursor::Records(_) => self.is_full_for_ranges,
+            ResyncCursor::Changes(_) => self.is_full_for_changes,
+        };
         if is_full || resync.flow != ResyncFlowState::Running || !chunks.may_read(ctx.limits) {
             return;
         }
