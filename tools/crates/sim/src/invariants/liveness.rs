@@ -86,6 +86,22 @@ pub fn is_linked(faults: &[LastingFault], one: ServerId, other: ServerId) -> boo
         && !faults.contains(&LastingFault::Cut(other, one))
 }
 
+/// An in-memory server cannot stop while no other one can take its last replica (rule 9).
+fn is_stop_blocked(world: &World, server: ServerId) -> bool {
+    let faults = world.lasting_faults();
+    let can_receive = |other: ServerId| {
+        other != server
+            && is_usable(faults, other)
+            && is_linked(faults, server, other)
+            && !faults.contains(&LastingFault::FullDisk(other))
+    };
+    let mut configurations = world.truth.configurations.values();
+    !world.settings.durable
+        && world.is_leaving(server)
+        && configurations.any(|it| it.members().all(|member| member.server == server))
+        && !world.server_ids().into_iter().any(can_receive)
+}
+
 /// The prospect of `set` with its current members.
 #[must_use]
 pub fn prospect(world: &World, set: KeySet, holders: &[ServerId]) -> Prospect {
@@ -96,9 +112,11 @@ pub fn prospect(world: &World, set: KeySet, holders: &[ServerId]) -> Prospect {
     let sources =
         alive.map(|member| member.server).chain(world.members_with_data(set, configuration));
     let sources = Vec::from_iter(sources);
+    let mut servers = world.server_ids();
+    servers.retain(|&server| !is_stop_blocked(world, server));
     let layout = Layout {
         faults: world.lasting_faults(),
-        servers: &world.server_ids(),
+        servers: &servers,
         replicas: world.settings.copies.into(),
         sources: &sources,
         holders: &[holders, &sources].concat(),

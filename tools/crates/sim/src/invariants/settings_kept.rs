@@ -41,8 +41,12 @@ impl SettingsKept {
         self.deletions.insert(start_of_entries(prefix));
     }
 
-    fn may_disappear(&self, entry: &str) -> bool {
-        self.removals.contains(entry) || self.deletions.iter().any(|it| entry.starts_with(it))
+    /// A deletion explains the loss of a password only if it has left none.
+    fn may_disappear(&self, entry: &str, remaining: &BTreeSet<String>) -> bool {
+        let is_deleted = |start: &String| {
+            entry.starts_with(start) && !remaining.iter().any(|it| it.starts_with(start))
+        };
+        self.removals.contains(entry) || self.deletions.iter().any(is_deleted)
     }
 
     /// The highest durable version.
@@ -68,7 +72,7 @@ impl SettingsKept {
         let entries: BTreeSet<_> =
             revoked.chain(written.settings.identities.clone()).chain(namespaces).collect();
         let last = self.history.values().next_back().cloned().unwrap_or_default();
-        if let Some(lost) = last.difference(&entries).find(|it| !self.may_disappear(it)) {
+        if let Some(lost) = last.difference(&entries).find(|it| !self.may_disappear(it, &entries)) {
             return Err(format!("version {version} lacks {lost}, which was never removed"));
         }
         let was_removed = |entry: &&String| self.history.values().any(|it| it.contains(*entry));
@@ -83,6 +87,8 @@ impl SettingsKept {
 #[cfg(test)]
 mod tests {
     //! Goal: a lost entry and a restored entry are found. Method: versions by hand.
+
+    use tandem_protocol::keyspace::NamespaceId;
 
     use super::*;
 
@@ -100,5 +106,19 @@ mod tests {
         check.expect_removal("b".to_owned());
         assert_eq!(write(&mut check, 2, &["a"]), Ok(()));
         assert!(write(&mut check, 3, &["a", "b"]).is_err_and(|it| it.contains("restores b")));
+    }
+
+    #[test]
+    fn a_deletion_explains_only_the_loss_of_its_whole_namespace() {
+        let [deleted, other] = [1, 2].map(|id| NamespacePrefix::new(NamespaceId([id; 6]), None));
+        let password = |prefix, name| format!("{}{name}", start_of_entries(prefix));
+        let (old, new, kept) =
+            (password(deleted, "a"), password(deleted, "b"), password(other, "c"));
+        let mut check = SettingsKept::default();
+        check.expect_deletion(deleted);
+        assert_eq!(write(&mut check, 1, &[&old, &new, &kept]), Ok(()));
+        assert!(write(&mut check, 2, &[&old, &kept]).is_err_and(|it| it.contains(&new)));
+        assert!(write(&mut check, 2, &[]).is_err_and(|it| it.contains(&kept)));
+        assert_eq!(write(&mut check, 2, &[&kept]), Ok(()));
     }
 }

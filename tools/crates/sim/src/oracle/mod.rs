@@ -413,7 +413,7 @@ pub struct GroundTruth {
     pub commits: Commits,
     pub has_caches: bool,
     pub deleted_namespaces: BTreeSet<NamespacePrefix>,
-    /// The replicas that were removed as surplus, since the liveness phase began if it has.
+    /// The replicas that were given up as surplus, since the liveness phase began if it has.
     pub surplus_removals: BTreeSet<(KeySet, ServerId)>,
     /// The runs that have finished, by their program and their replies.
     pub scripts: BTreeMap<(Value, Value), Vec<ScriptTrace>>,

@@ -11,6 +11,10 @@ use crate::world::{SLOW_READ_MAX, World};
 const FINISH_MAX: Span = Span::from_millis(60_000);
 const FINISH_POLL_INTERVAL: Span = Span::from_millis(50);
 
+/// How long the hundreds of slow reads of a round's final transaction can take. It is retried at
+/// any sidecar, so one longer timeout suffices.
+const SLOW_TRANSACTION_MAX: Span = Span::from_millis(1_000);
+
 /// Clients that run on sessions of the world, and report violations to it.
 pub trait Application {
     /// Called after every event.
@@ -22,8 +26,8 @@ pub trait Application {
     /// Revokes the work that has not started.
     fn pause(&mut self);
 
-    /// The shortest timeout of the requests that it sends now.
-    fn shortest_timeout(&self) -> Span;
+    /// The timeouts of the requests that it sends now.
+    fn timeouts(&self) -> Vec<Span>;
 
     /// Ends the application if its work is done. Otherwise returns what it waits for.
     fn finish(&mut self, world: &mut World) -> Result<(), String>;
@@ -39,8 +43,10 @@ impl RandomDriver<'_> {
             && let Some(application) = &mut self.application
         {
             application.pause();
+            let timeouts = application.timeouts();
             let has_reads_beyond_timeout = self.world.settings.slow_reads_ppm > 0
-                && application.shortest_timeout() < SLOW_READ_MAX;
+                && (timeouts.iter().any(|&it| it < SLOW_READ_MAX)
+                    || timeouts.iter().all(|&it| it < SLOW_TRANSACTION_MAX));
             match application.finish(&mut self.world) {
                 Ok(()) => self.application = None,
                 // A transaction on many keys may never get all of its reads within such a timeout.

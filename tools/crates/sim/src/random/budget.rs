@@ -126,7 +126,7 @@ impl World {
     }
 
     /// A server that runs and was asked to stop.
-    fn is_leaving(&self, server: ServerId) -> bool {
+    pub(crate) fn is_leaving(&self, server: ServerId) -> bool {
         let process = self.alive_at(Node::Server(server));
         process
             .zip(self.fault_state.as_ref())

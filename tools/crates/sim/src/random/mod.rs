@@ -77,6 +77,9 @@ const SETTLING: Span = Span::from_millis(300);
 const SETTLING_SPACE: Span = Span::from_millis(7_000);
 const SETTLING_MAX: u32 = 40;
 
+/// Rebalancing may start only with the metaserver's next sweep, a second later on a slow clock.
+const SETTLING_SWEEP: Span = Span::from_millis(1_300);
+
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct SimulationReport {
@@ -239,6 +242,12 @@ fn is_shrinking(world: &World) -> bool {
     })
 }
 
+/// A freeze can outlast the fault phase, and its server then takes its replicas back.
+fn frozen_server(world: &World) -> Option<String> {
+    let server = world.servers.values().find(|server| server.host.frozen_until.is_some())?;
+    Some(format!("{} is frozen", server.id))
+}
+
 /// Finds a server that is down, or that was asked to stop and still runs.
 fn missing_server(world: &World) -> Option<String> {
     let leaving = &world.fault_state.as_ref()?.leaving;
@@ -297,8 +306,9 @@ impl RandomDriver<'_> {
         let timing = self.world.settings.timing;
         let timing = if self.majority.is_some() { timing.after_takeover() } else { timing };
         let started = timing.grace + timing.reconnect + SETTLING;
-        let settling =
-            if self.space_faults.is_some() { SETTLING_SPACE.max(started) } else { started };
+        let least = if self.space_faults.is_some() { SETTLING_SPACE } else { SETTLING_SWEEP };
+        let settling = least.max(started);
+        self.wait(self.options.heal_max, frozen_server);
         for _ in 0..SETTLING_MAX {
             self.wait(self.options.heal_max, restart_obstacle);
             let before = calm::epochs(&self.world.truth);

@@ -11,7 +11,7 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::system::is_system;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{Key, KeySet, LinkId, ServerId};
+use tandem_protocol::types::{Key, KeySet, LinkId, Op, ServerId};
 use tandem_protocol::view::View;
 use tandem_replication::effect::{
     PageLimits, PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
@@ -374,6 +374,14 @@ impl World {
         }
         if let Some(fact) = Fact::of_store(process, &effect) {
             self.record(fact);
+        }
+        // A server that has left a key set deletes its replica once the others suffice (rule 19).
+        if let StoreEffect::Clear { set, at: Op(0), .. } = effect
+            && let Some(configuration) = self.truth.configurations.get(&set)
+            && configuration.copies() >= self.settings.copies.into()
+            && configuration.members().all(|member| member.server != server)
+        {
+            self.truth.surplus_removals.insert((set, server));
         }
         if let StoreEffect::StoreChunk { .. } | StoreEffect::StoreChanges { .. } = effect {
             self.milestones.push(Milestone::at("chunk stored", &[Node::Server(server)]));

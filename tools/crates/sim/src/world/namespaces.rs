@@ -26,16 +26,15 @@ impl World {
             let Some(before) = self.namespaces().and_then(|it| it.live.get(&prefix)) else {
                 return;
             };
-            let mut removed = Vec::from_iter(entries_of(prefix, before));
-            match &change {
-                NamespaceChange::Update { namespace, .. } => {
-                    removed.retain(|entry| entries_of(prefix, namespace).all(|it| it != *entry));
+            if let NamespaceChange::Update { namespace, .. } = &change {
+                let mut removed = Vec::from_iter(entries_of(prefix, before));
+                removed.retain(|entry| entries_of(prefix, namespace).all(|it| it != *entry));
+                if let Some(check) = self.settings_check() {
+                    removed.into_iter().for_each(|entry| check.expect_removal(entry));
                 }
-                _ => self.record(Fact::NamespaceDeleted(prefix)),
-            }
-            if let Some(check) = self.settings_check() {
-                removed.into_iter().for_each(|entry| check.expect_removal(entry));
-                if matches!(change, NamespaceChange::Delete { .. }) {
+            } else {
+                self.record(Fact::NamespaceDeleted(prefix));
+                if let Some(check) = self.settings_check() {
                     check.expect_deletion(prefix);
                 }
             }

@@ -155,8 +155,8 @@ impl Application for RedisApplication {
         self.hosts.granted = 0;
     }
 
-    fn shortest_timeout(&self) -> Span {
-        self.hosts.sidecars.iter().map(|sidecar| sidecar.timeout).min().unwrap_or(Span(u64::MAX))
+    fn timeouts(&self) -> Vec<Span> {
+        self.hosts.sidecars.iter().map(|sidecar| sidecar.timeout).collect()
     }
 
     fn finish(&mut self, world: &mut World) -> Result<(), String> {

@@ -161,7 +161,7 @@ impl Observations {
             // missed. That member then needs a full copy, and the space for it (rule 80).
             let knows_changes =
                 self.members[&set].contains(&world.truth.configurations[&set].primary);
-            // A server deletes a replica that was removed as surplus (rule 19).
+            // A server deletes a surplus replica (rule 19).
             let is_kept = |&it: &ServerId| !world.truth.surplus_removals.contains(&(set, it));
             let holders = Vec::from_iter(holders.iter().copied().filter(is_kept));
             (set, liveness::prospect(world, set, if knows_changes { &holders } else { &[] }))
