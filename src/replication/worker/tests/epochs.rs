@@ -39,6 +39,25 @@ fn a_promise_has_a_margin_for_a_slower_clock() {
     assert!(!harness.is_open(), "opened while a slower clock still reads a lease");
 }
 
+/// The lease of a proposed learner counts, and it may be promoted before it acknowledges again.
+#[test]
+fn a_promoted_learner_waits_for_the_promise_that_it_gave_as_a_learner() {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(1, 2, &[]), &[]);
+    harness.accept(2, 20);
+    harness.peer(20, harness.run_start(1, configuration(1, 2, &[]), 0));
+    harness.peer(20, only_chunk(CopyRunId(1), 0, Vec::new()));
+    harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
+    harness.settle();
+    harness.learn(configuration(2, 2, &[1]), &[]);
+    harness.learn(configuration(3, 1, &[]), &[]);
+    harness.settle();
+    assert!(!harness.is_open(), "opened while the old primary may still serve");
+    harness.now += Timing::default().grace + Span(1);
+    harness.settle();
+    assert!(harness.is_open());
+}
+
 /// The report lets the metaserver declare the old primary dead, which would end the promise early.
 #[test]
 fn a_primary_reports_damage_only_after_its_promises() {
