@@ -4,7 +4,6 @@
 //! invariants compare the replicas.
 
 use tandem_protocol::message::Command;
-use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId, Value};
 use tandem_replication::replica::Replica;
@@ -164,33 +163,18 @@ fn a_returning_replica_keeps_its_data_across_another_restart() {
 }
 
 #[test]
-fn a_resync_below_the_write_floor_continues_after_a_stall() {
+fn a_resync_below_the_write_floor_continues_after_a_broken_link() {
     let mut pair = Pair::new(2);
     pair.expire_key();
     pair.remove_secondary();
     pair.world.wipe(pair.learner);
     pair.world.start(Node::Server(pair.learner));
     pair.until_chunks(KEYS / 2);
-    pair.world.inject(Fault::Stall(pair.learner, Span::from_millis(4_000)));
+    pair.world.inject(Fault::CutBoth(pair.primary, Node::Server(pair.learner)));
+    pair.world.run(Span::from_millis(12_000));
+    pair.world.mend_all();
     let chunks = pair.finish();
     assert!(chunks <= KEYS * 6 / 5, "{chunks} chunks for {KEYS} keys");
-}
-
-/// Each range would count as progress, and postpone the choice of another server (rule 80).
-#[test]
-fn a_full_learner_gets_no_range_in_another_attempt() {
-    let mut pair = Pair::without_secondary();
-    pair.world.wipe(pair.learner);
-    pair.world.start(Node::Server(pair.learner));
-    pair.until_chunks(KEYS / 2);
-    pair.world.inject(Fault::Space(pair.learner, SpaceLevel::Hard));
-    pair.world.run(Span::from_millis(100));
-    let (keys, chunks) = (pair.values(pair.learner).len(), stored_chunks(&pair.world));
-    pair.world.inject(Fault::Stall(pair.learner, Span::from_millis(4_000)));
-    pair.put(0);
-    pair.until_chunks(chunks + 1);
-    pair.world.run(Span::from_millis(500));
-    assert_eq!(pair.values(pair.learner).len(), keys);
 }
 
 #[test]

@@ -3,11 +3,13 @@
 //! Method: one worker. The test acts as its peers and its store. The store is empty, so all values
 //! are in the window.
 
-use tandem_protocol::message::TransactionNonce;
+use tandem_protocol::message::{ResyncBase, TransactionNonce};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::system::ResidentKey;
-use tandem_protocol::types::{EntryChange, Record, ReplicationLogEntry, Revision, RowsChange};
+use tandem_protocol::types::{
+    ChangedKeys, EntryChange, LogEntryId, Record, ReplicationLogEntry, Revision, RowsChange,
+};
 
 use super::*;
 
@@ -270,6 +272,32 @@ fn a_resync_pauses_while_its_learner_has_no_measured_space_left() {
     harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through });
     assert!(!read_chunk(&mut harness, None));
     report_free(&mut harness, 1 << 20);
+    assert!(read_chunk(&mut harness, None));
+}
+
+/// One range in each attempt would count as progress, and postpone the second choice (rule 80).
+#[test]
+fn a_full_learner_with_a_partial_copy_gets_its_changes_but_no_range() {
+    let mut harness = open_primary(ServerLimits::default());
+    harness.learn(configuration(2, 1, &[]), &[]);
+    harness.put("value");
+    harness.settle();
+    harness.add_learner(2, 3);
+    harness.up(3, 30);
+    let (run, after) = (harness.first_run(), Op(1));
+    let writes = vec![LogEntryId { epoch: Epoch(2), op: after }];
+    let base = ResyncBase { after, through: Some(Bytes::from_static(b"k")), writes };
+    harness.peer(30, PeerMessage::ResyncProgress { set: SET, run, base: base.into() });
+    harness.peer(30, PeerMessage::Space { set: SET, level: SpaceLevel::Hard });
+    harness.peer(30, harness.ack(2, 1));
+    let token = std::mem::take(&mut harness.effects).into_iter().find_map(|it| match it {
+        WorkerEffect::Read(StoreRead::Changes { token, .. }) => Some(token),
+        _ => None,
+    });
+    let found = Some(ChangedKeys { through: after, ..ChangedKeys::default() });
+    harness.input(WorkerInput::ChangesDone { set: SET, token: token.expect("a read"), found });
+    assert!(!read_chunk(&mut harness, None));
+    harness.peer(30, PeerMessage::Space { set: SET, level: SpaceLevel::Ok });
     assert!(read_chunk(&mut harness, None));
 }
 
