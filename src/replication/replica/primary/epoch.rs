@@ -84,6 +84,8 @@ impl Primary {
         ctx.send(link, set, start);
         if !follower.is_learner() {
             (follower.sent, follower.commit_sent) = (committed, committed);
+        }
+        if !follower.is_learner() || state.is_below_write_floor(ctx.limits) {
             send_history(state, ctx, link);
         }
         self.requests.watches.share_history(state, ctx, follower);

@@ -68,15 +68,15 @@ impl Primary {
         follower.restart_stream(ctx.now, committed);
         self.requests.watches.share_history(state, ctx, follower);
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });
+        // Below the write floor, no later entry may commit to identify the learner's history.
+        if state.is_below_write_floor(ctx.limits) {
+            send_history(state, ctx, link);
+        }
         // Commits do not wait for a new learner, so entries could leave the window before a flush.
         send_new_entries(follower, state, ctx);
         if state.log.prepared() == committed {
             let known = EpochHistory::starting_at(committed, &state.dedup.snapshot());
             self.unidentified_op = known.epoch_of(committed).is_none().then_some(committed);
-            // Below the write floor no entry may commit, so the learner gets the epoch directly.
-            if self.unidentified_op.is_some() && state.is_below_write_floor(ctx.limits) {
-                send_history(state, ctx, link);
-            }
             self.identify_history(state, ctx);
         }
     }
