@@ -415,6 +415,8 @@ pub struct GroundTruth {
     pub deleted_namespaces: BTreeSet<NamespacePrefix>,
     /// The replicas that were given up as surplus, since the liveness phase began if it has.
     pub surplus_removals: BTreeSet<(KeySet, ServerId)>,
+    /// The latest epoch in which each server was told that it is not in a key set's target.
+    pub surplus_notices: BTreeMap<(KeySet, ServerId), Epoch>,
     /// The runs that have finished, by their program and their replies.
     pub scripts: BTreeMap<(Value, Value), Vec<ScriptTrace>>,
 }

@@ -378,6 +378,7 @@ impl World {
         // A server that has left a key set deletes its replica once the others suffice (rule 19).
         if let StoreEffect::Clear { set, at: Op(0), .. } = effect
             && let Some(configuration) = self.truth.configurations.get(&set)
+            && self.truth.surplus_notices.get(&(set, server)) == Some(&configuration.epoch)
             && configuration.copies() >= self.settings.copies.into()
             && configuration.members().all(|member| member.server != server)
         {

@@ -567,8 +567,12 @@ impl World {
             host.deferred.push_back((process, input));
             return;
         }
-        if let (Node::Server(server), Input::Worker(WorkerInput::FromMeta(_))) = (node, &input) {
+        if let (Node::Server(server), Input::Worker(WorkerInput::FromMeta(it))) = (node, &input) {
             self.on_metaserver_heard(server);
+            if let ToServer::NotInTarget { sets } = it {
+                let notices = sets.iter().map(|&(set, epoch)| ((set, server), epoch));
+                self.truth.surplus_notices.extend(notices);
+            }
         }
         match (node, input) {
             (Node::Meta, Input::Meta(input)) if self.lost_state.is_some() => {
