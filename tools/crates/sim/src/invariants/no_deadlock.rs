@@ -67,7 +67,13 @@ impl World {
             _ => (wait, None),
         };
         let timer_interval = self.settings.timing.lease.scaled(1, 6);
-        let mut primaries = running.worker.replicas().iter().filter(|it| it.is_primary());
+        // Clients leave a primary that was replaced, even if it does not know yet.
+        let is_current = |set: KeySet, server: ServerId| {
+            self.truth.configurations.get(&set).is_some_and(|it| it.primary.server == server)
+        };
+        self.row_invariants.no_deadlock.primaries.retain(|&set, it| is_current(set, it.server));
+        let replicas = running.worker.replicas().iter();
+        let mut primaries = replicas.filter(|it| it.is_primary() && is_current(it.set(), server));
         let checked = primaries.try_for_each(|replica| {
             let waits = replica.waits().into_iter().map(with_command).collect();
             let probe = Probe { set: replica.set(), server, now, timer_interval, waits };
