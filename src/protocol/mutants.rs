@@ -151,6 +151,8 @@ mutants! {
         "a resync overwrites a stale replica without a snapshot";
     ResyncStartsOver "resync-starts-over"
         "an interrupted resync starts again from the first key";
+    HistoryNotSentToLearner "learner-gets-no-history"
+        "below min_write_copies, an interrupted resync has no base to continue from";
     ChangesWithoutDeletes "changes-without-deletes"
         "what changed since a learner's base is sent without the deletes";
     ConditionOnUncommitted "condition-on-uncommitted"
@@ -255,6 +257,8 @@ mutants! {
         "a replica does not load the resident rows after a restart or a copy";
     ResolveRejectedWhenFull "resolve-rejected-when-full"
         "a full key set discards the intent of a committed transaction";
+    RetryWaitsForOwnLock "retry-waits-for-own-lock"
+        "the retry of a prepare waits for the expiry of a key that its first attempt has locked";
     ReadPassesIntent "read-passes-intent"
         "a get ignores exclusive locks";
     ReadPassesResolve "read-passes-resolve"
@@ -497,6 +501,8 @@ mutants! {
         "a primary confirms the cancellation of a copy although it has proposed the learner";
     ExcludedServerKept "excluded-server-kept"
         "no server takes over the replicas of a server that a rebuild has excluded";
+    RangeSentToFullLearner "full-learner-gets-range"
+        "a full learner with a partial copy still gets ranges, which count as progress";
     ResyncPauseIgnored "resync-pause-ignored"
         "a primary sends chunks to a learner that has paused the resync";
     ResyncNotResumed "resync-not-resumed"

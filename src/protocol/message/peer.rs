@@ -133,8 +133,8 @@ pub enum PeerMessage {
     /// Datagram: the read index (commit point) of each key set for which the sender may serve
     /// reads. `asked` echoes the request.
     ReadIndex { asked: Time, sets: Vec<(KeySet, Epoch, Op)> },
-    /// The first committed write of each epoch, for a secondary that was initialized by a copy run.
-    /// Follows the first message of `epoch`, or of a copy run below `min_write_copies`.
+    /// The first committed write of each epoch. It follows the first message of `epoch` to a
+    /// secondary and, below `min_write_copies`, the first message of a copy run to a learner.
     History { set: KeySet, epoch: Epoch, starts: Vec<LogEntryId> },
     /// The primary has watches, so the receiver must keep a watch history for this long.
     Watched { set: KeySet, keep: Span },

@@ -167,7 +167,7 @@ impl Replica {
                 secondary.on_history(state, sender, epoch, &starts);
             }
             (ReplicaRole::Learner(learner), PeerMessage::History { epoch, starts, .. }) => {
-                learner.on_history(state, sender, epoch, &starts);
+                learner.upstream.on_history(state, sender, epoch, &starts);
             }
             (ReplicaRole::Learner(learner), PeerMessage::CopyOutcomes { run, outcomes, .. }) => {
                 learner.on_outcomes(state, ctx, sender, run, outcomes);

@@ -14,8 +14,7 @@ use tandem_protocol::message::{
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
-    ChangedKeys, Configuration, CopyRunId, Epoch, Expiry, Key, KeySet, LinkId, LogEntryId, Member,
-    Op, Revision,
+    ChangedKeys, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, Revision,
 };
 
 use super::upstream::{Prepare, StreamFromPrimary};
@@ -190,19 +189,6 @@ impl Learner {
         self.upstream.commit(state, ctx, commit);
         self.store_chunks(state, ctx);
         state.mark_dirty(ctx);
-    }
-
-    /// Learns the epoch of the write after which the resync started, which identifies its base.
-    pub fn on_history(
-        &self,
-        state: &mut ReplicaState,
-        sender: PeerMessageSource,
-        epoch: Epoch,
-        starts: &[LogEntryId],
-    ) {
-        if epoch == state.epoch() && self.upstream.link() == Some(sender.link) {
-            state.log.extend_history(starts);
-        }
     }
 
     /// Stores a part of the TTL table as of the start of the resync. The log has all later TTLs.

@@ -72,7 +72,6 @@ impl Secondary {
         state.mark_dirty(ctx);
     }
 
-    /// Learns where earlier epochs started. A resynced replica knows only the newest epoch.
     pub fn on_history(
         &self,
         state: &mut ReplicaState,
@@ -80,8 +79,8 @@ impl Secondary {
         epoch: Epoch,
         starts: &[LogEntryId],
     ) {
-        if epoch == state.epoch() && self.has_joined && self.upstream.link() == Some(sender.link) {
-            state.log.extend_history(starts);
+        if self.has_joined {
+            self.upstream.on_history(state, sender, epoch, starts);
         }
     }
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::{FreeSpace, SpaceLevel};
-use tandem_protocol::types::{Epoch, LinkId, Member, Op, ReplicationLogEntry};
+use tandem_protocol::types::{Epoch, LinkId, LogEntryId, Member, Op, ReplicationLogEntry};
 
 use crate::effect::StoreEffect;
 use crate::links::PeerMessageSource;
@@ -67,6 +67,19 @@ impl StreamFromPrimary {
         if self.link == Some(link) {
             self.link = None;
             self.ack_due = None;
+        }
+    }
+
+    /// Learns where earlier epochs started. A resync brings only the epochs of later writes.
+    pub fn on_history(
+        &self,
+        state: &mut ReplicaState,
+        sender: PeerMessageSource,
+        epoch: Epoch,
+        starts: &[LogEntryId],
+    ) {
+        if epoch == state.epoch() && self.link == Some(sender.link) {
+            state.log.extend_history(starts);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{CopyRunId, LinkId, Member, RecoveryId, ReplicationLogEntry};
 
 use super::Primary;
@@ -69,7 +70,7 @@ impl Primary {
         self.requests.watches.share_history(state, ctx, follower);
         ctx.note(WorkerEvent::ResyncStarted { set: state.set, learner });
         // Below the write floor, no later entry may commit to identify the learner's history.
-        if state.is_below_write_floor(ctx.limits) {
+        if state.is_below_write_floor(ctx.limits) && !planted(Mutant::HistoryNotSentToLearner) {
             send_history(state, ctx, link);
         }
         // Commits do not wait for a new learner, so entries could leave the window before a flush.

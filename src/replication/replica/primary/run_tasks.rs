@@ -149,6 +149,7 @@ impl Primary {
         // A prepare and its retry can read shared keys at the same time. The slower one must not
         // wait for the expiry of a key that the other has locked (rule 37).
         if matches!(task.job.role(), Some(BatchRole::Prepare { .. }))
+            && !planted(Mutant::RetryWaitsForOwnLock)
             && let Job::Request(queued) = &mut task.job
             && !self.check_write(state, ctx, queued)
         {

@@ -79,6 +79,42 @@ fn a_diverged_history_needs_a_full_resync() {
     assert!(!is_incremental(learner_messages(1)), "it would count as complete, but differ");
 }
 
+/// A primary with `min_write_copies` of two, a committed write, and an uncommitted one.
+fn primary_at_write_floor() -> WorkerHarness {
+    let mut harness = open_primary(ServerLimits { min_write_copies: 2, ..ServerLimits::default() });
+    harness.put("committed");
+    harness.peer(10, harness.ack(1, 1));
+    harness.put("uncommitted");
+    harness.settle();
+    harness
+}
+
+fn has_sent_history(harness: &WorkerHarness, to: LinkId) -> bool {
+    harness.effects.iter().any(|effect| {
+        matches!(effect, WorkerEffect::SendPeer { link, message: PeerMessage::History { .. }, .. }
+            if *link == to)
+    })
+}
+
+#[test]
+fn a_learner_below_the_write_floor_gets_the_history_despite_uncommitted_entries() {
+    let mut harness = primary_at_write_floor();
+    harness.learn(configuration(2, 1, &[]), &[]);
+    harness.add_learner(2, 3);
+    harness.up(3, 30);
+    assert!(has_sent_history(&harness, LinkId(30)));
+}
+
+#[test]
+fn a_learner_gets_the_history_if_its_key_set_falls_below_the_write_floor() {
+    let mut harness = primary_at_write_floor();
+    harness.add_learner(1, 3);
+    harness.up(3, 30);
+    assert!(!has_sent_history(&harness, LinkId(30)));
+    harness.learn(configuration(2, 1, &[]), &[]);
+    assert!(has_sent_history(&harness, LinkId(30)));
+}
+
 /// Without that entry, the learner would need another full copy after its restart.
 #[test]
 fn a_primary_that_opens_during_a_resync_identifies_its_history() {

@@ -152,7 +152,9 @@ impl<'a> ChunkSender<'a> {
         // It also covers the writes that a returning replica has missed. Otherwise a full server
         // that restarts could never rejoin (rule 80).
         let is_full_for_changes = lacks_reserve && is_burst;
-        let is_full_for_ranges = if state.log.committed() == Op(0) {
+        let ranges_use_reserve = state.log.committed() == Op(0)
+            || planted(Mutant::RangeSentToFullLearner) && resync.base.is_some();
+        let is_full_for_ranges = if ranges_use_reserve {
             is_full_for_changes
         } else {
             is_full || awaits_measurement && is_burst
