@@ -84,6 +84,9 @@ fn primary_at_write_floor() -> WorkerHarness {
     let mut harness = open_primary(ServerLimits { min_write_copies: 2, ..ServerLimits::default() });
     harness.put("committed");
     harness.peer(10, harness.ack(1, 1));
+    harness.now += Span::from_millis(1_000);
+    let sets = vec![(SET, Epoch(1))];
+    harness.order(ToServer::ConfirmRemoval { nonce: 1, member: member(2), sets });
     harness.put("uncommitted");
     harness.settle();
     harness
@@ -100,8 +103,12 @@ fn has_sent_history(harness: &WorkerHarness, to: LinkId) -> bool {
 fn a_learner_below_the_write_floor_gets_the_history_despite_uncommitted_entries() {
     let mut harness = primary_at_write_floor();
     harness.learn(configuration(2, 1, &[]), &[]);
+    harness.settle();
     harness.add_learner(2, 3);
     harness.up(3, 30);
+    let has_started =
+        |message: &PeerMessage| matches!(message, PeerMessage::RunStart { committed: Op(1), .. });
+    assert!(harness.sent().any(has_started), "the second write is uncommitted");
     assert!(has_sent_history(&harness, LinkId(30)));
 }
 
