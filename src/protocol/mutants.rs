@@ -489,6 +489,8 @@ mutants! {
         "a resync starts over while its chunk waits behind those of other key sets";
     FullServerJoinsAll "full-server-joins-all"
         "a server joins the key sets that are on all servers before it has reported its space";
+    FullServerNeedsAllLinks "full-needs-all-links"
+        "a full server keeps a key set if one of its replicas cannot reach the receiver";
     ThirdReplicaJoinsNearlyFull "third-joins-nearly-full"
         "a stale replica rejoins above space_high although its key set has two others";
     UnconnectedServerReceives "unconnected-receives"

@@ -6,11 +6,13 @@
 //! as freed before the server reports the space, so that the server gives up no more than
 //! necessary.
 //!
-//! The primary is the source of the copy. A full primary that cannot reach the receiver therefore
-//! hands over first.
+//! The primary is the source of the copy, so one that cannot reach the receiver hands over first.
+//! Every other replica should reach the receiver too. If the full server blocks writes, one that
+//! can lead them all is enough (rule 80).
 
 use std::cmp::Reverse;
 
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
@@ -29,14 +31,29 @@ impl Placement {
             for _ in 0..MOVES_MAX {
                 let Some((set, to)) = self.next_offload(pass, server) else { break };
                 let primary = pass.cx.ledger.configuration(set).map(|it| it.primary.server);
-                if primary == Some(server) && self.stalls.separates(server, to) {
-                    let successor = without(pass.cx.ledger.target(set), server)[0];
+                let others = without(pass.cx.ledger.target(set), server);
+                let leader = self.possible_primary(&others, to);
+                if primary.is_some_and(|primary| self.stalls.separates(primary, to))
+                    && let Some(successor) = leader.or(others.first().copied())
+                {
                     prefer_primary(pass.cx.ledger, set, successor);
                     break;
                 }
                 pass.move_replica(set, server, to);
+                if let Some(leader) = leader
+                    && !self.stalls.allows(pass.cx.ledger, set, to)
+                {
+                    prefer_primary(pass.cx.ledger, set, leader);
+                }
             }
         }
+    }
+
+    /// The first of `replicas` that reaches the others and `receiver`.
+    fn possible_primary(&self, replicas: &[ServerId], receiver: ServerId) -> Option<ServerId> {
+        replicas.iter().copied().find(|&primary| {
+            replicas.iter().chain([&receiver]).all(|&it| !self.stalls.separates(primary, it))
+        })
     }
 
     /// The next key set that `from` should give up, and its receiver.
@@ -77,22 +94,30 @@ impl Placement {
             self.usage.was_recently_full(state.now, to)
                 && self.usage.space(to).is_some_and(|space| size > space.capacity / 3)
         };
-        [SpaceLevel::Soft, SpaceLevel::High].into_iter().find_map(|below| {
+        let choose = |below: SpaceLevel, tolerates_cuts: bool| {
             staying.iter().find_map(|&set| {
                 let others = without(ledger.target(set), from);
+                let primary = ledger.configuration(set)?.primary.server;
+                let keeps_primary = others.is_empty() || self.has_failed_handover(state.now, set);
+                let is_reachable = |to: ServerId| {
+                    let reaches = |&server: &ServerId| !self.stalls.separates(server, to);
+                    (reaches(&primary) || !keeps_primary)
+                        && (others.iter().all(reaches)
+                            || tolerates_cuts && self.possible_primary(&others, to).is_some())
+                };
                 let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
-                let is_source = is_primary(set)
-                    && (others.is_empty() || self.has_failed_handover(state.now, set));
                 let mut new = fitting.map(|it| it.server).filter(|&to| {
-                    let mut senders = others.iter().copied().chain(is_source.then_some(from));
-                    state.is_outsider(set, to)
-                        && !would_refill(to, set)
-                        && senders.all(|it| !self.stalls.separates(it, to))
+                    state.is_outsider(set, to) && !would_refill(to, set) && is_reachable(to)
                 });
                 let first = new.clone().next();
                 let to = new.find(|&to| !self.zones.conflicts(to, &others)).or(first);
                 to.filter(|_| pass.repair.is_healthy(state, set)).map(|to| (set, to))
             })
-        })
+        };
+        let blocks_writes =
+            space.level >= SpaceLevel::Hard && !planted(Mutant::FullServerNeedsAllLinks);
+        choose(SpaceLevel::Soft, false)
+            .or_else(|| choose(SpaceLevel::High, false))
+            .or_else(|| choose(SpaceLevel::High, true).filter(|_| blocks_writes))
     }
 }

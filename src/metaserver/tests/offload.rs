@@ -149,6 +149,26 @@ fn a_server_that_cannot_reach_the_receiver_is_relieved_through_the_other_replica
 }
 
 #[test]
+fn a_full_server_is_relieved_if_one_other_replica_reaches_the_receiver() {
+    // Server 1 is the primary, and server 4 is the only receiver.
+    for (full, cut_off, primary) in [(3, 1, 2), (3, 2, 1), (1, 2, 3)] {
+        let mut measured = Measured::born(1, 3, &[10_000; 4]);
+        assert_eq!(measured.held(4), []);
+        super::deadlines::cut(&mut measured.cluster, cut_off, 4);
+        for (capacity, held) in [(108, vec![0]), (100, vec![])] {
+            measured.capacities[usize::from(full) - 1] = capacity;
+            for _ in 0..10 {
+                measured.cluster.send(cut_off, ToMeta::PeerUnreachable(measured.cluster.member(4)));
+                measured.run(40);
+            }
+            assert_eq!(measured.held(full), held, "{:?}", measured.cluster.notes);
+        }
+        assert_eq!(measured.cluster.configuration(0).primary.server, ServerId(primary));
+        assert_eq!(measured.copies_min, 3);
+    }
+}
+
+#[test]
 fn a_primary_hands_over_before_it_is_removed() {
     let mut measured = Measured::born(4, 1, &[150, 10_000, 10_000, 10_000]);
     assert_eq!(measured.held(1), [0], "as the only replica");
