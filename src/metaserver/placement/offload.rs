@@ -8,7 +8,7 @@
 //!
 //! The primary is the source of the copy, so one that cannot reach the receiver hands over first.
 //! Every other replica should reach the receiver too. If the full server blocks writes, one that
-//! can lead them all is enough (rule 80).
+//! can lead them all is enough, and a cut-off replica may have to move first (rule 80).
 
 use std::cmp::Reverse;
 
@@ -22,6 +22,24 @@ use super::shares::ServerAllocation;
 use super::targets::without;
 use super::usage::saturating_sum;
 use super::{MOVES_MAX, Placement, PlacementPass};
+use crate::context::ClusterStateRef;
+
+/// The replacement of one server in a target.
+#[derive(Clone, Copy)]
+struct Move {
+    set: KeySet,
+    from: ServerId,
+    to: ServerId,
+}
+
+/// The links that a key set must have after a move.
+#[derive(Clone, Copy)]
+enum Links {
+    /// From the receiver to every other replica, so that any of them can take over.
+    All,
+    /// From one replica to all others.
+    OfPrimary,
+}
 
 impl Placement {
     pub(super) fn offload_full_servers(&self, pass: &mut PlacementPass) {
@@ -29,9 +47,9 @@ impl Placement {
         let full: Vec<_> = pass.cx.ledger.server_ids().filter(is_full).collect();
         for server in full {
             for _ in 0..MOVES_MAX {
-                let Some((set, to)) = self.next_offload(pass, server) else { break };
+                let Some(Move { set, from, to }) = self.next_offload(pass, server) else { break };
                 let primary = pass.cx.ledger.configuration(set).map(|it| it.primary.server);
-                let others = without(pass.cx.ledger.target(set), server);
+                let others = without(pass.cx.ledger.target(set), from);
                 let leader = self.possible_primary(&others, to);
                 if primary.is_some_and(|primary| self.stalls.separates(primary, to))
                     && let Some(successor) = leader.or(others.first().copied())
@@ -39,7 +57,7 @@ impl Placement {
                     prefer_primary(pass.cx.ledger, set, successor);
                     break;
                 }
-                pass.move_replica(set, server, to);
+                pass.move_replica(set, from, to);
                 if let Some(leader) = leader
                     && !self.stalls.allows(pass.cx.ledger, set, to)
                 {
@@ -56,8 +74,8 @@ impl Placement {
         })
     }
 
-    /// The next key set that `from` should give up, and its receiver.
-    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<(KeySet, ServerId)> {
+    /// The next move that relieves `from`.
+    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<Move> {
         let state = pass.state();
         let ledger = &*pass.cx.ledger;
         let member = state.available(from)?;
@@ -94,30 +112,73 @@ impl Placement {
             self.usage.was_recently_full(state.now, to)
                 && self.usage.space(to).is_some_and(|space| size > space.capacity / 3)
         };
-        let choose = |below: SpaceLevel, tolerates_cuts: bool| {
+        let candidates = |set: KeySet, below: SpaceLevel| {
+            let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
+            let is_new = |&to: &ServerId| state.is_outsider(set, to) && !would_refill(to, set);
+            Vec::from_iter(fitting.map(|it| it.server).filter(is_new))
+        };
+        staying.retain(|&set| pass.repair.is_healthy(state, set));
+        let choose = |below: SpaceLevel, links: Links| {
             staying.iter().find_map(|&set| {
+                let mut moves = candidates(set, below).into_iter().map(|to| Move { set, from, to });
                 let others = without(ledger.target(set), from);
-                let primary = ledger.configuration(set)?.primary.server;
-                let keeps_primary = others.is_empty() || self.has_failed_handover(state.now, set);
-                let is_reachable = |to: ServerId| {
-                    let reaches = |&server: &ServerId| !self.stalls.separates(server, to);
-                    (reaches(&primary) || !keeps_primary)
-                        && (others.iter().all(reaches)
-                            || tolerates_cuts && self.possible_primary(&others, to).is_some())
-                };
-                let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
-                let mut new = fitting.map(|it| it.server).filter(|&to| {
-                    state.is_outsider(set, to) && !would_refill(to, set) && is_reachable(to)
-                });
-                let first = new.clone().next();
-                let to = new.find(|&to| !self.zones.conflicts(to, &others)).or(first);
-                to.filter(|_| pass.repair.is_healthy(state, set)).map(|to| (set, to))
+                let is_possible = |step: &Move| self.has_links(state, *step, links);
+                let mut apart = moves.clone().filter(|it| !self.zones.conflicts(it.to, &others));
+                apart.find(is_possible).or_else(|| moves.find(is_possible))
             })
         };
-        let blocks_writes =
-            space.level >= SpaceLevel::Hard && !planted(Mutant::FullServerNeedsAllLinks);
-        choose(SpaceLevel::Soft, false)
-            .or_else(|| choose(SpaceLevel::High, false))
-            .or_else(|| choose(SpaceLevel::High, true).filter(|_| blocks_writes))
+        let linked =
+            choose(SpaceLevel::Soft, Links::All).or_else(|| choose(SpaceLevel::High, Links::All));
+        let blocks_writes = thresholds.level(remaining, space.capacity, space.level)
+            >= SpaceLevel::Hard
+            && !planted(Mutant::FullServerNeedsAllLinks);
+        if linked.is_some() || !blocks_writes {
+            return linked;
+        }
+        choose(SpaceLevel::High, Links::OfPrimary).or_else(|| {
+            staying.iter().find_map(|&set| {
+                self.move_cut_off_replica(state, set, from, &candidates(set, SpaceLevel::High))
+            })
+        })
+    }
+
+    /// Whether the receiver of `step` can get its copy, and then follow a primary.
+    fn has_links(&self, state: ClusterStateRef, step: Move, links: Links) -> bool {
+        let Move { set, from, to } = step;
+        let Some(configuration) = state.ledger.configuration(set) else { return false };
+        let (primary, target) = (configuration.primary.server, state.ledger.target(set));
+        let others = without(target, from);
+        let reaches = |&server: &ServerId| !self.stalls.separates(server, to);
+        // A pending handover must not hold up the key sets that need none.
+        let may_hand_over = !others.is_empty()
+            && target.first() == Some(&primary)
+            && !self.has_failed_handover(state.now, set);
+        (reaches(&primary) || may_hand_over)
+            && match links {
+                Links::All => others.iter().all(reaches),
+                Links::OfPrimary => self.possible_primary(&others, to).is_some(),
+            }
+    }
+
+    /// Replaces a replica that is cut off from a receiver, so that a later move can relieve `full`.
+    /// That receiver must reach enough servers for a whole target, or the two would swap forever.
+    fn move_cut_off_replica(
+        &self,
+        state: ClusterStateRef,
+        set: KeySet,
+        full: ServerId,
+        candidates: &[ServerId],
+    ) -> Option<Move> {
+        let others = without(state.ledger.target(set), full);
+        let reached = |to: ServerId, servers: &[ServerId]| {
+            servers.iter().filter(|&&it| !self.stalls.separates(it, to)).count()
+        };
+        let moves = candidates.iter().filter_map(|&to| {
+            let from = *others.iter().find(|&&it| self.stalls.separates(it, to))?;
+            let is_enough = reached(to, candidates) + reached(to, &others) > others.len();
+            is_enough.then_some(Move { set, from, to })
+        });
+        let possible = moves.filter(|&step| self.has_links(state, step, Links::OfPrimary));
+        possible.min_by_key(|step| Reverse(reached(step.to, &others)))
     }
 }

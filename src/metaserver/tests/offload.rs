@@ -169,6 +169,31 @@ fn a_full_server_is_relieved_if_one_other_replica_reaches_the_receiver() {
 }
 
 #[test]
+fn replicas_that_reach_no_receiver_move_first_if_that_relieves_the_full_server() {
+    for (copies, servers, full) in [(2, 4, 1), (2, 4, 2), (3, 6, 2), (2, 3, 1), (3, 5, 1)] {
+        let mut measured = Measured::born(1, copies, &vec![10_000; usize::from(servers)]);
+        let (members, receivers) = (1..=copies, copies + 1..=servers);
+        let cut_off = members.clone().filter(|&it| it != full);
+        let cuts = Vec::from_iter(cut_off.flat_map(|it| receivers.clone().map(move |to| (it, to))));
+        cuts.iter().for_each(|&(from, to)| super::deadlines::cut(&mut measured.cluster, from, to));
+        for round in 0..20 {
+            for &(from, to) in &cuts {
+                measured.cluster.send(from, ToMeta::PeerUnreachable(measured.cluster.member(to)));
+            }
+            if round == 1 {
+                measured.capacities[usize::from(full) - 1] = 100;
+            }
+            measured.run(40);
+        }
+        let holders = Vec::from_iter((1..=servers).filter(|&it| !measured.held(it).is_empty()));
+        let (expected, moves) =
+            if servers == 2 * copies { (receivers, copies) } else { (members, 0) };
+        assert_eq!(holders, Vec::from_iter(expected), "{:?}", measured.cluster.notes);
+        assert_eq!((measured.moves(), measured.copies_min), (moves.into(), copies.into()));
+    }
+}
+
+#[test]
 fn a_primary_hands_over_before_it_is_removed() {
     let mut measured = Measured::born(4, 1, &[150, 10_000, 10_000, 10_000]);
     assert_eq!(measured.held(1), [0], "as the only replica");
