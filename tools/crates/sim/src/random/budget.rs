@@ -92,18 +92,21 @@ impl World {
         if self.alive_at(Node::Server(victim)).is_some() {
             return self.may_lose(victim);
         }
-        let keeps = |member: Member| {
+        // A replacement disk has a later incarnation too, but no replica.
+        let keeps = |set: KeySet, member: Member| {
             let node = self.servers.get(&member.server).filter(|_| member.server != victim);
             let server_disk = node.and_then(|it| it.server_disk.as_ref());
-            server_disk.is_some_and(|it| it.incarnation >= Some(member.incarnation))
+            server_disk.is_some_and(|disk| {
+                disk.incarnation >= Some(member.incarnation) && disk.commit_revision(set).is_some()
+            })
         };
         let decided = self.meta.disk.pending() == 0;
         decided
-            && self
-                .meta
-                .disk
-                .sets()
-                .all(|row| row.configuration.as_ref().is_some_and(|it| it.members().any(keeps)))
+            && self.meta.disk.sets().all(|row| {
+                row.configuration
+                    .as_ref()
+                    .is_some_and(|it| it.members().any(|member| keeps(row.set, member)))
+            })
     }
 
     /// Whether `set` keeps the replica of `member`, whatever the metaserver is deciding now.
