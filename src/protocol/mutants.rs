@@ -257,6 +257,8 @@ mutants! {
         "a replica does not load the resident rows after a restart or a copy";
     ResolveRejectedWhenFull "resolve-rejected-when-full"
         "a full key set discards the intent of a committed transaction";
+    QueryRelayedAgain "query-relayed-again"
+        "two servers that each take the other for the primary pass a query back and forth";
     RetryWaitsForOwnLock "retry-waits-for-own-lock"
         "the retry of a prepare waits for the expiry of a key that its first attempt has locked";
     ReadPassesIntent "read-passes-intent"

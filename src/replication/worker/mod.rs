@@ -534,14 +534,13 @@ impl Machine for Worker {
             }
             WorkerInput::ClientDisconnected { link } => self.replicas.on_client_disconnected(link),
 
-            WorkerInput::CallDone { set, token, reply } => match self.relayed.finish(token) {
-                Some(handle) => effects.push(WorkerEffect::Reply { handle, reply }),
-                None => {
+            WorkerInput::CallDone { set, token, reply } => {
+                if !self.relayed.finish(token, &reply, effects) {
                     self.with_replica(set, now, effects, |it, ctx| {
                         it.on_call_done(ctx, token, reply)
                     });
                 }
-            },
+            }
             WorkerInput::FromExecutor { run, message } => {
                 self.with_replica(run.set, now, effects, |it, ctx| {
                     it.on_executor_message(ctx, run, message);

@@ -21,8 +21,8 @@ impl Worker {
             Ok(set) => set,
             Err(refusal) => return effects.push(refuse(refusal)),
         };
-        if let Some(call) = self.relay(now, set, handle, &request.command) {
-            return effects.push(call);
+        if self.relay(now, set, handle, &request.command, effects) {
+            return;
         }
         let handled =
             self.with_replica(set, now, effects, |it, ctx| it.on_request(ctx, handle, request));

@@ -16,6 +16,7 @@ mod moves;
 mod notifications;
 mod primary_ack;
 mod recovered;
+mod relay;
 mod report_state;
 mod resync;
 mod scans;
