@@ -117,7 +117,7 @@ impl Placement {
             let is_new = |&to: &ServerId| state.is_outsider(set, to) && !would_refill(to, set);
             Vec::from_iter(fitting.map(|it| it.server).filter(is_new))
         };
-        staying.retain(|&set| pass.repair.is_healthy(state, set));
+        let busy = staying.extract_if(.., |set| !pass.repair.is_healthy(state, *set)).count();
         let choose = |below: SpaceLevel, links: Links| {
             staying.iter().find_map(|&set| {
                 let mut moves = candidates(set, below).into_iter().map(|to| Move { set, from, to });
@@ -136,7 +136,8 @@ impl Placement {
             return linked;
         }
         choose(SpaceLevel::High, Links::OfPrimary).or_else(|| {
-            staying.iter().find_map(|&set| {
+            // These moves leave the key set on `from`, so `leaving` does not count them.
+            staying.iter().filter(|_| busy + leaving.len() < MOVES_MAX).find_map(|&set| {
                 self.move_cut_off_replica(state, set, from, &candidates(set, SpaceLevel::High))
             })
         })
@@ -161,7 +162,7 @@ impl Placement {
     }
 
     /// Replaces a replica that is cut off from a receiver, so that a later move can relieve `full`.
-    /// That receiver must reach enough servers for a whole target, or the two would swap forever.
+    /// The receiver reaches enough servers for a target and that replica does not, so none returns.
     fn move_cut_off_replica(
         &self,
         state: ClusterStateRef,
@@ -173,12 +174,16 @@ impl Placement {
         let reached = |to: ServerId, servers: &[ServerId]| {
             servers.iter().filter(|&&it| !self.stalls.separates(it, to)).count()
         };
-        let moves = candidates.iter().filter_map(|&to| {
-            let from = *others.iter().find(|&&it| self.stalls.separates(it, to))?;
-            let is_enough = reached(to, candidates) + reached(to, &others) > others.len();
-            is_enough.then_some(Move { set, from, to })
+        let reaches_enough =
+            |server| reached(server, candidates) + reached(server, &others) > others.len();
+        let moves = candidates.iter().filter(|&&to| reaches_enough(to)).filter_map(|&to| {
+            let is_cut_off = |&it: &ServerId| self.stalls.separates(it, to) && !reaches_enough(it);
+            Some(Move { set, from: others.iter().copied().find(is_cut_off)?, to })
         });
         let possible = moves.filter(|&step| self.has_links(state, step, Links::OfPrimary));
-        possible.min_by_key(|step| Reverse(reached(step.to, &others)))
+        possible.min_by_key(|step| {
+            let shares_zone = self.zones.conflicts(step.to, &without(&others, step.from));
+            (Reverse(reached(step.to, &others)), shares_zone)
+        })
     }
 }

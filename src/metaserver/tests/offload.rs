@@ -193,6 +193,22 @@ fn replicas_that_reach_no_receiver_move_first_if_that_relieves_the_full_server()
     }
 }
 
+/// Servers 2 and 4 each reach two servers of their own, and server 3 reaches only the full one.
+#[test]
+fn a_cut_off_replica_and_its_receiver_do_not_swap_forever() {
+    let mut measured = Measured::born(1, 3, &[10_000; 8]);
+    let pairs = (2..=8).flat_map(|from| (from + 1..=8).map(move |to| (from, to)));
+    let cuts = Vec::from_iter(pairs.filter(|it| ![(2, 7), (2, 8), (4, 5), (4, 6)].contains(it)));
+    for round in 0..20 {
+        for &(from, to) in &cuts {
+            measured.cluster.send(from, ToMeta::PeerUnreachable(measured.cluster.member(to)));
+        }
+        measured.capacities[0] = if round == 0 { 10_000 } else { 100 };
+        measured.run(40);
+    }
+    assert!(measured.moves() <= 3, "{:?}", measured.cluster.notes);
+}
+
 #[test]
 fn a_primary_hands_over_before_it_is_removed() {
     let mut measured = Measured::born(4, 1, &[150, 10_000, 10_000, 10_000]);
