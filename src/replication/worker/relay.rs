@@ -16,22 +16,26 @@ use crate::effect::{CALL_TIMEOUT, CallToken, WorkerEffect};
 
 /// The calls that wait for a primary's reply.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct RelayedQueries(BTreeMap<CallToken, RelayedCall>);
+pub struct RelayedQueries {
+    calls: BTreeMap<CallToken, RelayedCall>,
+    /// The call that an equal query joins.
+    tokens: BTreeMap<RelayedQuery, CallToken>,
+    /// The requests that wait, in all calls.
+    waiter_count: usize,
+}
 
-#[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct RelayedCall {
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+struct RelayedQuery {
     to: Member,
     id: TransactionId,
     may_abort: bool,
-    deadline: Time,
-    waiters: Vec<RequestHandle>,
 }
 
-impl RelayedCall {
-    fn answer(self, reply: &Reply, effects: &mut Vec<WorkerEffect>) {
-        let answer = |handle| WorkerEffect::Reply { handle, reply: reply.clone() };
-        effects.extend(self.waiters.into_iter().map(answer));
-    }
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+struct RelayedCall {
+    query: RelayedQuery,
+    deadline: Time,
+    waiters: Vec<RequestHandle>,
 }
 
 impl RelayedQueries {
@@ -42,19 +46,35 @@ impl RelayedQueries {
         reply: &Reply,
         effects: &mut Vec<WorkerEffect>,
     ) -> bool {
-        let Some(call) = self.0.remove(&token) else { return false };
-        call.answer(reply, effects);
+        let Some(call) = self.calls.remove(&token) else { return false };
+        self.tokens.remove(&call.query);
+        self.waiter_count -= call.waiters.len();
+        let answer = |handle| WorkerEffect::Reply { handle, reply: reply.clone() };
+        effects.extend(call.waiters.into_iter().map(answer));
         true
     }
 
     pub fn expire(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        for (_, call) in self.0.extract_if(.., |_, call| call.deadline <= now) {
-            call.answer(&Reply::Refused(Refusal::Busy), effects);
+        let expired = self.calls.iter().filter(|(_, call)| call.deadline <= now);
+        for token in Vec::from_iter(expired.map(|(&token, _)| token)) {
+            self.finish(token, &Reply::Refused(Refusal::Busy), effects);
         }
     }
 
-    fn waiter_count(&self) -> usize {
-        self.0.values().map(|call| call.waiters.len()).sum()
+    /// Adds `handle` to the call that has forwarded `query`. Returns false if there is none.
+    fn join(&mut self, query: RelayedQuery, handle: RequestHandle) -> bool {
+        let call = self.tokens.get(&query).and_then(|token| self.calls.get_mut(token));
+        let Some(call) = call.filter(|_| !planted(Mutant::QueryRelayedAgain)) else { return false };
+        call.waiters.push(handle);
+        self.waiter_count += 1;
+        true
+    }
+
+    fn start(&mut self, now: Time, token: CallToken, query: RelayedQuery, handle: RequestHandle) {
+        let call = RelayedCall { query, deadline: now + CALL_TIMEOUT, waiters: vec![handle] };
+        self.calls.insert(token, call);
+        self.tokens.insert(query, token);
+        self.waiter_count += 1;
     }
 }
 
@@ -79,20 +99,15 @@ impl Worker {
         else {
             return false;
         };
-        if self.relayed.waiter_count() >= self.limits.queue_requests_max {
+        if self.relayed.waiter_count >= self.limits.queue_requests_max {
             return false;
         }
-        let mut calls = self.relayed.0.values_mut();
-        if let Some(call) = calls.find(|it| (it.to, it.id, it.may_abort) == (to, **id, may_abort))
-            && !planted(Mutant::QueryRelayedAgain)
-        {
-            call.waiters.push(handle);
+        let query = RelayedQuery { to, id: **id, may_abort };
+        if self.relayed.join(query, handle) {
             return true;
         }
         let token = self.counters.next_call();
-        let deadline = now + CALL_TIMEOUT;
-        let call = RelayedCall { to, id: **id, may_abort, deadline, waiters: vec![handle] };
-        self.relayed.0.insert(token, call);
+        self.relayed.start(now, token, query, handle);
         effects.push(WorkerEffect::Call {
             from: set,
             to,

@@ -10,8 +10,8 @@ use tandem_protocol::view::ServerEntry;
 use super::*;
 use crate::effect::{CALL_TIMEOUT, CallToken};
 
-fn secondary() -> WorkerHarness {
-    let mut harness = WorkerHarness::new(ServerLimits::default());
+fn secondary(limits: ServerLimits) -> WorkerHarness {
+    let mut harness = WorkerHarness::new(limits);
     harness.join(configuration(1, 2, &[1]));
     let Member { server: id, incarnation } = member(2);
     let workers = vec![SocketAddr::from(([127, 0, 0, 1], 7002))];
@@ -36,7 +36,7 @@ fn calls(harness: &WorkerHarness) -> Vec<CallToken> {
 
 #[test]
 fn a_query_that_returns_is_not_forwarded_again() {
-    let mut harness = secondary();
+    let mut harness = secondary(ServerLimits::default());
     let queries = [(); 2].map(|()| query(&mut harness, false));
     assert_eq!(calls(&harness).len(), 1);
     harness.now += CALL_TIMEOUT;
@@ -48,10 +48,22 @@ fn a_query_that_returns_is_not_forwarded_again() {
 
 #[test]
 fn only_equal_queries_share_a_reply() {
-    let mut harness = secondary();
+    let mut harness = secondary(ServerLimits::default());
     let queries = [false, false, true].map(|may_abort| query(&mut harness, may_abort));
     let [token, _] = calls(&harness)[..] else { panic!("{:?}", harness.effects) };
     let reply = Reply::Refused(Refusal::NotPrimary { configuration: None });
     harness.input(WorkerInput::CallDone { set: SET, token, reply });
     assert_eq!(queries.map(|query| harness.answer(query).is_some()), [true, true, false]);
+}
+
+#[test]
+fn a_finished_call_releases_its_query_and_its_share_of_the_limit() {
+    let mut harness = secondary(ServerLimits { queue_requests_max: 2, ..ServerLimits::default() });
+    for round in 1..=2 {
+        let queries = [(); 3].map(|()| query(&mut harness, false));
+        assert_eq!(queries.map(|query| harness.answer(query).is_some()), [false, false, true]);
+        assert_eq!(calls(&harness).len(), round);
+        harness.now += CALL_TIMEOUT;
+        harness.settle();
+    }
 }
