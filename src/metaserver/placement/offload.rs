@@ -18,7 +18,7 @@ use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::second_choice::prefer_primary;
-use super::shares::ServerAllocation;
+use super::shares::{ServerAllocation, ServerAllocations};
 use super::targets::without;
 use super::usage::saturating_sum;
 use super::{MOVES_MAX, Placement, PlacementPass};
@@ -30,6 +30,15 @@ struct Move {
     set: KeySet,
     from: ServerId,
     to: ServerId,
+}
+
+/// The state of a full server after the moves in progress.
+struct Overload {
+    /// The key sets that it keeps, in the order in which it should give them up.
+    staying: Vec<KeySet>,
+    /// The replicas that are in transit, or whose space is not yet free.
+    leaving_count: usize,
+    blocks_writes: bool,
 }
 
 /// The links that a key set must have after a move.
@@ -74,16 +83,19 @@ impl Placement {
         })
     }
 
-    /// The next move that relieves `from`.
-    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<Move> {
-        let state = pass.state();
-        let ledger = &*pass.cx.ledger;
+    /// Returns `None` unless `from` needs another move and may start one.
+    fn overload(
+        &self,
+        state: ClusterStateRef,
+        shares: &ServerAllocations,
+        from: ServerId,
+    ) -> Option<Overload> {
+        let ledger = state.ledger;
         let member = state.available(from)?;
         let space = self.usage.space(from)?;
         let is_held =
             |row: &&SetRow| row.configuration.as_ref().is_some_and(|it| it.contains(member));
         let held: Vec<_> = ledger.sets().filter(is_held).map(|row| row.set).collect();
-        let shares = self.shares(state);
         let estimate = space.used / (held.len().max(1) as u64);
         let footprint = |set| shares.footprints().known(set).unwrap_or(estimate);
         let (mut staying, mut leaving): (Vec<_>, Vec<_>) =
@@ -103,6 +115,19 @@ impl Placement {
         let is_primary = |set| ledger.configuration(set).is_some_and(|it| it.primary == member);
         // Sizes within a factor of two count as equal, so that a secondary moves before a primary.
         staying.sort_by_key(|&set| (Reverse(footprint(set).checked_ilog2()), is_primary(set), set));
+        let blocks_writes = thresholds.level(remaining, space.capacity, space.level)
+            >= SpaceLevel::Hard
+            && !planted(Mutant::FullServerNeedsAllLinks);
+        Some(Overload { staying, leaving_count: leaving.len(), blocks_writes })
+    }
+
+    /// The next move that relieves `from`.
+    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<Move> {
+        let state = pass.state();
+        let ledger = state.ledger;
+        let shares = self.shares(state);
+        let Overload { mut staying, leaving_count, blocks_writes } =
+            self.overload(state, &shares, from)?;
         let mut receivers: Vec<&ServerAllocation> = shares.all().iter().collect();
         receivers.sort_by_cached_key(|it| (ledger.replica_count(it.server), it.server));
         // A footprint omits the space that compactions need. So a key set that takes much of a disk
@@ -129,15 +154,12 @@ impl Placement {
         };
         let linked =
             choose(SpaceLevel::Soft, Links::All).or_else(|| choose(SpaceLevel::High, Links::All));
-        let blocks_writes = thresholds.level(remaining, space.capacity, space.level)
-            >= SpaceLevel::Hard
-            && !planted(Mutant::FullServerNeedsAllLinks);
         if linked.is_some() || !blocks_writes {
             return linked;
         }
         choose(SpaceLevel::High, Links::OfPrimary).or_else(|| {
-            // These moves leave the key set on `from`, so `leaving` does not count them.
-            staying.iter().filter(|_| busy + leaving.len() < MOVES_MAX).find_map(|&set| {
+            // These moves leave the key set on `from`, so `leaving_count` does not count them.
+            staying.iter().filter(|_| busy + leaving_count < MOVES_MAX).find_map(|&set| {
                 self.move_cut_off_replica(state, set, from, &candidates(set, SpaceLevel::High))
             })
         })
