@@ -216,6 +216,9 @@ fn execute(
             failure_log.record_error(nemesis.check_liveness(scenario, seed));
         }
     };
+    if let Some(limit) = scenario.and_then(lasting::LastingScenario::applications_limit) {
+        apps.suspend_at(chaos_end + limit);
+    }
     check_liveness(true);
     apps.heal();
     network.heal();

@@ -100,6 +100,8 @@ struct AppContext {
     origin: Time,
     /// When the nemesis healed its last fault.
     healed: Arc<OnceLock<Time>>,
+    /// From then until the healing, the workloads send no requests.
+    suspended_from: Arc<OnceLock<Time>>,
 }
 
 impl Apps {
@@ -123,6 +125,7 @@ impl Apps {
             has_users: has_users(arguments),
             origin: clock::now(),
             healed: Arc::default(),
+            suspended_from: Arc::default(),
         };
         Ok(Apps {
             transactions: transactions::TransactionsApp::start(&context, arguments)?,
@@ -132,6 +135,11 @@ impl Apps {
             settings: settings::start(&context, arguments.lose_state)?,
             context,
         })
+    }
+
+    /// Suspends the workloads from `time` until [`Apps::heal`].
+    pub fn suspend_at(&self, time: Time) {
+        self.context.suspended_from.get_or_init(|| time);
     }
 
     /// Heals the applications' faults. Each workload stops once it has succeeded again.
@@ -188,6 +196,23 @@ impl AppsReport {
 impl AppContext {
     fn healed(&self) -> Option<Time> {
         self.healed.get().copied()
+    }
+
+    fn is_suspended(&self) -> bool {
+        self.healed().is_none()
+            && self.suspended_from.get().is_some_and(|&time| clock::now() >= time)
+    }
+
+    fn wait_while_suspended(&self) {
+        while self.is_suspended() {
+            std::thread::sleep(POLL);
+        }
+    }
+
+    /// Waits between two rounds of a workload: for `period`, and while it is suspended.
+    fn pace(&self, period: Duration) {
+        std::thread::sleep(period);
+        self.wait_while_suspended();
     }
 
     /// Waits for `span`; returns false as soon as the cluster is healed.

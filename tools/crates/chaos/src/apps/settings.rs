@@ -63,7 +63,7 @@ fn administer(context: &AppContext, state_is_lost: bool) -> Result<SettingsAppRe
         if config(context, &["apply", &file.to_string_lossy()])?.is_some() {
             (report.applied, report.floor) = (report.applied + 1, generation);
         }
-        std::thread::sleep(INTERVAL);
+        context.pace(INTERVAL);
     }
     Ok(report)
 }

@@ -88,7 +88,8 @@ impl LockWorkload {
     fn run(mut self) -> Result<LockReport> {
         let mut plans = AttemptPlanner::new(self.context.rng("lock"));
         while !self.report.has_recovered && !self.context.is_past_deadline() {
-            for contender in self.contenders.iter_mut().filter(|it| it.is_idle()) {
+            let may_start = !self.context.is_suspended();
+            for contender in self.contenders.iter_mut().filter(|it| may_start && it.is_idle()) {
                 let plan = plans.draw();
                 contender.start(self.report.attempts.len(), plan, &self.directory)?;
                 self.report.attempts.push(plan);

@@ -8,7 +8,6 @@
 use std::path::Path;
 
 use anyhow::Result;
-use tandem_os::clock;
 
 use super::admin::{Administrator, NamespaceSpec};
 use super::contents::NamespaceContents;
@@ -119,8 +118,7 @@ impl<'a> LifecycleRound<'a> {
 
     /// Keeps the commands from dominating the load.
     fn pause(&self) {
-        let NamespacesContext { app, rests_from, .. } = self.context;
-        let is_resting = || rests_from.is_some_and(|time| clock::now() >= time);
-        while app.sleep_unless_healed(PERIOD.into()) && is_resting() {}
+        self.context.app.sleep_unless_healed(PERIOD.into());
+        self.context.app.wait_while_suspended();
     }
 }

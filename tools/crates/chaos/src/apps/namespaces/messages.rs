@@ -56,7 +56,7 @@ pub fn run(context: &NamespacesContext) -> Result<()> {
     let mut client = MessageClient { context, password, publisher, subscriber: None, rng, next: 0 };
     while !context.is_ending() {
         client.round()?;
-        std::thread::sleep(PERIOD);
+        context.app.pace(PERIOD);
     }
     context.insist("the delivery of all messages", || Ok(client.round()?.then_some(())))
 }

@@ -22,11 +22,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use serde::Serialize;
-use tandem_protocol::time::{Span, Time};
 
 use super::AppContext;
 use crate::Arguments;
-use crate::nemesis::lasting::LastingScenario;
 use crate::threads::{self, Thread, lock};
 use admin::{Administrator, NamespaceSpec};
 use passwords::RevokedPasswords;
@@ -66,9 +64,6 @@ struct NamespacesContext {
     app: AppContext,
     report: Arc<Mutex<NamespacesReport>>,
     revoked: Arc<RevokedPasswords>,
-    /// From then until the healing, the lifecycle starts no command. With a stalling disk, all
-    /// resyncs must fit between two stalls, and a backup would compete with them for the processor.
-    rests_from: Option<Time>,
 }
 
 impl NamespacesApp {
@@ -81,15 +76,8 @@ impl NamespacesApp {
         if arguments.from.is_some() || arguments.lose_state {
             return Ok(NamespacesApp::default());
         }
-        let has_stalls =
-            arguments.lasting_scenario(app.seed) == Some(LastingScenario::StallingDisk);
-        let length = Span::from(Duration::from_secs(arguments.seconds.into()));
-        let context = NamespacesContext {
-            app: app.clone(),
-            report: Arc::default(),
-            revoked: Arc::default(),
-            rests_from: has_stalls.then(|| app.origin + length),
-        };
+        let context =
+            NamespacesContext { app: app.clone(), report: Arc::default(), revoked: Arc::default() };
         let mut clients = vec![
             context.spawn("lifecycle", lifecycle::run)?,
             context.spawn("passwords", passwords::run)?,
@@ -122,7 +110,7 @@ fn serve(context: &NamespacesContext, spec: NamespaceSpec) -> Result<()> {
         if is_last {
             return Ok(());
         }
-        std::thread::sleep(PERIOD);
+        context.app.pace(PERIOD);
     }
 }
 
@@ -153,7 +141,7 @@ impl NamespacesContext {
             match attempt()? {
                 Some(result) => return Ok(result),
                 None if is_last => bail!("no progress after the last fault: {what}"),
-                None => std::thread::sleep(PERIOD),
+                None => self.app.pace(PERIOD),
             }
         }
     }

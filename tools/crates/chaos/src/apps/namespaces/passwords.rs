@@ -27,6 +27,8 @@ use crate::threads::lock;
 
 const SERVER_TIMEOUT: Duration = Duration::from_millis(500);
 
+const ROUNDS_PER_CLIENT: usize = 10;
+
 /// The passwords that `run` has not taken yet.
 #[derive(Default)]
 pub struct RevokedPasswords {
@@ -75,25 +77,28 @@ impl RevokedPasswords {
 
 /// Each round presents the oldest password that is not refused everywhere, and a random one.
 pub fn run(context: &NamespacesContext) -> Result<()> {
-    let client = context.app.cluster.connect(Node::Observer)?;
+    // A client without sessions keeps its view, which may omit a server that has returned.
+    let connect = || context.app.cluster.connect(Node::Observer);
     let mut rng = context.app.rng("passwords");
     let mut all = Vec::new();
     while !context.is_ending() {
-        all.append(&mut lock(&context.revoked.added));
-        if let Some(pending) = all.iter_mut().find(|password| !password.is_refused()) {
-            pending.present(context, &client)?;
+        let client = connect()?;
+        for _ in (0..ROUNDS_PER_CLIENT).take_while(|_| !context.is_ending()) {
+            all.append(&mut lock(&context.revoked.added));
+            if let Some(pending) = all.iter_mut().find(|password| !password.is_refused()) {
+                pending.present(context, &client)?;
+            }
+            if !all.is_empty() {
+                let index = rng.below(all.len() as u64) as usize;
+                all[index].present(context, &client)?;
+            }
+            context.app.pace(PERIOD);
         }
-        if !all.is_empty() {
-            let index = rng.below(all.len() as u64) as usize;
-            all[index].present(context, &client)?;
-        }
-        std::thread::sleep(PERIOD);
     }
     all.append(&mut lock(&context.revoked.added));
     for password in &mut all {
         let refusal = context.insist(&format!("the refusal of {}", password.describe()), || {
-            // A client without sessions keeps its view, which may omit a server that has returned.
-            password.present(context, &context.app.cluster.connect(Node::Observer)?)?;
+            password.present(context, &connect()?)?;
             Ok(password.is_refused().then_some(()))
         });
         refusal.with_context(|| {

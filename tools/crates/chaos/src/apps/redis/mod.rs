@@ -165,7 +165,7 @@ fn start_client(
     threads::spawn(&name, move || {
         let mut progress = ClientProgress::default();
         while !progress.has_recovered {
-            std::thread::sleep(Span(PERIOD.0 - (clock::now() + phase).0 % PERIOD.0).into());
+            context.pace(Span(PERIOD.0 - (clock::now() + phase).0 % PERIOD.0).into());
             let (is_healed, is_last) = (context.healed().is_some(), context.is_past_deadline());
             let round = workload.round(&mut client)?;
             progress.counts.add(round);

@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 use tandem_protocol::time::Span;
 
 use super::SIDECAR_PORT;
@@ -76,6 +77,12 @@ impl Processes {
         let (mut rng, mut bag) = (context.rng("transactions"), ShuffleBag::new(FAULTS));
         let mut counts = FaultCounts::new();
         while context.sleep_unless_healed(rng.span(INTERVAL.start, INTERVAL.end)) {
+            if context.is_suspended() {
+                self.signal_clients(Signal::STOP)?;
+                context.wait_while_suspended();
+                self.signal_clients(Signal::CONT)?;
+                break;
+            }
             let node = Node::Application(rng.between(1, APPLICATIONS.into()) as u8);
             let (program, fault, name) = bag.draw(&mut rng);
             context.record(node, &format!("{fault:?} of the {program:?}"))?;
@@ -133,6 +140,14 @@ impl Processes {
     fn kill(&mut self, node: Node, program: Program) -> Result<()> {
         let child = self.running.remove(&(node, program)).context("it was started")?;
         kill_running(child, &format!("the {program:?} of {node}"))
+    }
+
+    fn signal_clients(&self, signal: Signal) -> Result<()> {
+        let clients = self.running.iter().filter(|((_, program), _)| *program == Program::Client);
+        for (_, client) in clients {
+            kill_process(Pid::from_child(client), signal).context("signalling a client")?;
+        }
+        Ok(())
     }
 
     fn await_client(&mut self, node: Node) -> Result<()> {

@@ -69,6 +69,14 @@ impl LastingScenario {
         self == LastingScenario::FullDisk
     }
 
+    /// How long the applications keep running in this scenario, if not until its end.
+    ///
+    /// All resyncs must fit between two stalls, which takes spare processor time, and the
+    /// applications alone can saturate two cores. They meet two stalls; the main load never stops.
+    pub fn applications_limit(self) -> Option<Span> {
+        (self == LastingScenario::StallingDisk).then(|| STALL_PERIOD.scaled(2, 1))
+    }
+
     /// Prepares the processes that `cluster` starts later.
     ///
     /// # Errors
