@@ -205,7 +205,8 @@ impl StreamApplier {
             let count = |planner: &mut BatchPlanner<'_>| planner.batch.skipped = skipped;
             self.writer.write(&FollowPhase::Loading, count).await?;
         }
-        self.writer.write_each(&FollowPhase::Loading, parts, SnapshotPart::bytes, add).await
+        self.writer.write_each(&FollowPhase::Loading, parts, SnapshotPart::bytes, add).await?;
+        self.writer.correct_late_ttls().await
     }
 
     /// Stores the positions of the snapshot that has been loaded, or new replication IDs.
@@ -277,6 +278,7 @@ impl StreamApplier {
                     .for_each(|(_, command, cause)| self.skip(command, cause));
                 self.on_errors(&planned.sources, errors).await?;
                 stream.units.drain(..planned.count);
+                self.writer.correct_late_ttls().await?;
             }
             CommitAttempt::Retry => {}
             CommitAttempt::Refused(cause) if is_alone => {

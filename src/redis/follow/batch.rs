@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tandem_client::{Action, Only, Ttl, Update};
+use tandem_client::{Action, Only, Ttl, Update, When};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_rdb::payload::field_deadlines;
 
@@ -71,6 +71,8 @@ pub struct FollowBatch {
     /// The hashes that the commands so far may leave empty if they run after this time.
     pub emptied_from: BTreeMap<Bytes, i64>,
     pub changes: TrackedChanges,
+    /// The expiry times that the commands give their keys.
+    pub deadlines: BTreeMap<Bytes, i64>,
     /// The number of commands and snapshot items that are left out on request.
     pub skipped: u64,
     /// The batch discards the import, for a snapshot at these positions.
@@ -186,6 +188,15 @@ impl BatchPlanner<'_> {
                 .chain(expire)
                 .for_each(|op| self.add_operation(key.clone(), op));
         }
+    }
+
+    /// Moves a later expiry time of a key to `deadline_ms`. The index has that time already.
+    pub fn shorten_ttl(&mut self, key: &Bytes, deadline_ms: i64) {
+        let action = Action::Expire(self.ttl_until(deadline_ms), When::ExpiringSooner);
+        let op = KeyOp::Update(Update { only: Only::Always, action }, Bytes::new());
+        let command = KeyCommand::new(key, op, ReplyFormat::Ok);
+        self.batch.commands.push(ParsedCommand::SingleKey(command));
+        self.batch.deadlines.insert(key.clone(), deadline_ms);
     }
 
     /// Records a key that Tandem has.
@@ -372,6 +383,10 @@ impl BatchPlanner<'_> {
     }
 
     fn set(&mut self, key: &[u8], state: TrackedState) {
+        match state {
+            TrackedState::Expires(at) => self.batch.deadlines.insert(key.to_vec().into(), at),
+            _ => self.batch.deadlines.remove(key),
+        };
         self.set_state(KeyHash::of(key), state);
     }
 

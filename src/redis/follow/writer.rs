@@ -1,6 +1,6 @@
 //! Commits batches together with the checkpoint, each at most once, and learns every outcome.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tandem_protocol::message::{
     Command, Condition, NamespaceAnswer, NamespaceRequest, Reply, Step, StepResult,
 };
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Span;
 
 use super::FollowEnd;
 use super::batch::{BatchPlanner, FollowBatch};
@@ -53,6 +54,13 @@ const CLOCK_TOLERANCE_MS: i64 = 5_000;
 /// margin is the duration of the last commit, and doubles after a conflict.
 const MARGIN_MS_MIN: i64 = 20;
 const MARGIN_MS_MAX: i64 = 30_000;
+
+/// A TTL starts at its commit, so the TTLs of a slower commit are shortened afterwards. The limit
+/// is below the tolerance of `verify`.
+const TTL_DELAY_MAX: Span = Span::from_millis(2_000);
+
+/// A correction can be slow too, but must not stop the import of a cluster that is always slow.
+const TTL_CORRECTIONS_MAX: usize = 3;
 
 /// The size of the journal's elements, and how many of them one request reads.
 const JOURNAL_ELEMENT_BYTES_MAX: usize = 16 << 10;
@@ -100,6 +108,8 @@ pub struct CheckpointWriter {
     /// whatever its timeout, unless it is staged (rules 39 and 61).
     stages_batches: bool,
     margin_ms: i64,
+    /// The expiry times that slow commits have missed.
+    late_deadlines: BTreeMap<Bytes, i64>,
 }
 
 impl CheckpointWriter {
@@ -149,6 +159,7 @@ impl CheckpointWriter {
             cluster_ahead_ms: 0,
             stages_batches: false,
             margin_ms: 0,
+            late_deadlines: BTreeMap::new(),
         };
         writer.retry(async || cluster.partitioner().await).await?;
         writer.retry(async || swap(writer.session(), found, &writer.checkpoint).await).await?;
@@ -215,6 +226,23 @@ impl CheckpointWriter {
         Ok(())
     }
 
+    /// Shortens the TTLs that slow commits have set. No later command may have changed their keys.
+    pub async fn correct_late_ttls(&mut self) -> Result<(), FollowEnd> {
+        for _ in 0..TTL_CORRECTIONS_MAX {
+            if self.late_deadlines.is_empty() {
+                break;
+            }
+            let late = Vec::from_iter(std::mem::take(&mut self.late_deadlines));
+            let shorten = |planner: &mut BatchPlanner<'_>, (key, deadline_ms): &(Bytes, i64)| {
+                planner.shorten_ttl(key, *deadline_ms);
+            };
+            let phase = self.checkpoint.phase.clone();
+            self.write_each(&phase, &late, |(key, _)| key.len(), shorten).await?;
+        }
+        self.late_deadlines.clear();
+        Ok(())
+    }
+
     /// Returns false if the batch must be planned again. None of its commands may fail.
     async fn try_write(
         &mut self,
@@ -246,6 +274,7 @@ impl CheckpointWriter {
             let probes = self.add_probes(&mut batch);
             let mut if_successful = self.assume_failures(&mut batch);
             let needed_fields = std::mem::take(&mut batch.needed_fields);
+            let deadlines = std::mem::take(&mut batch.deadlines);
             let element_bytes_max =
                 self.session().engine().inline_bytes_max().min(JOURNAL_ELEMENT_BYTES_MAX);
             let mut journal =
@@ -310,6 +339,9 @@ impl CheckpointWriter {
                 }
             };
             self.index.on_committed(journal, next.sequence);
+            if clock::now().since(started) > TTL_DELAY_MAX {
+                self.late_deadlines.extend(deadlines);
+            }
             // The caller marks the keys of failed commands in the write that has these corrections.
             if !replies.is_empty() {
                 let limit_ms = wall_ms() + FIELD_CLOCK_TOLERANCE_MS;
