@@ -45,7 +45,7 @@ impl StatusReporter<'_> {
         self.closed_primary(set, primary)
             .or_else(|| self.missing_server(row, primary))
             .or_else(|| self.blocked_copy(set, primary))
-            .or_else(|| self.lacks_receiver(row).then_some(Obstacle::NoReceiver))
+            .or_else(|| self.lacks_receiver(row).then(|| self.missing_receiver(row)))
             .or_else(|| self.stalled_handover(set, primary))
     }
 
@@ -92,6 +92,14 @@ impl StatusReporter<'_> {
             && (row.target.len() < replicas
                 || row.target.iter().any(is_unwanted)
                 || self.blocks_stop(row.set))
+    }
+
+    /// Why `row` has no receiver. If every server should have a replica, one of them lacks space.
+    fn missing_receiver(&self, row: &SetRow) -> Obstacle {
+        let StatusReporter { state, placement, repair, .. } = *self;
+        let is_short = row.target.len() < state.ledger.cluster().replicas.into();
+        let server = placement.undersized_server(state, repair).filter(|_| is_short);
+        server.map_or(Obstacle::NoReceiver, |server| Obstacle::ServerFull { server })
     }
 
     /// Whether an in-memory server cannot stop, because no other server takes its last replica.

@@ -56,6 +56,27 @@ impl Placement {
         state.ledger.server_ids().filter(is_unfit).collect()
     }
 
+    /// A server that counts as a replica of every key set, but has no space for them.
+    pub(crate) fn undersized_server(
+        &self,
+        state: ClusterStateRef,
+        repair: &Repair,
+    ) -> Option<ServerId> {
+        let is_counted = |row: &SetRow| {
+            row.state == SetState::Lost || self.usage.size_of(state.ledger, row.set).is_some()
+        };
+        let is_everywhere = replication::is_everywhere(state.options, state.ledger);
+        if !is_everywhere || !state.ledger.sets().all(is_counted) {
+            return None;
+        }
+        state.registry.listed().find(|&id| {
+            state.ledger.replica_count(id) == 0
+                && !self.is_vacating(state, id)
+                && self.usage.level(id) < SpaceLevel::High
+                && state.connected(id).is_some_and(|it| !self.fits_all_sets(state, repair, it))
+        })
+    }
+
     /// Whether `member` stays below `space_high` with all key sets. A stale replica needs only
     /// its growth, which is an estimate. So the server may approach `space_hard` only if it has one
     /// of each key set, and would be the second replica.

@@ -17,7 +17,7 @@ use super::*;
 const SET: KeySet = KeySet(0);
 const SECOND: Span = Span::from_millis(1_000);
 
-fn obstacles(cluster: &MetaHarness) -> Vec<Obstacle> {
+pub(super) fn obstacles(cluster: &MetaHarness) -> Vec<Obstacle> {
     cluster.meta.overview(cluster.now).obstacles.iter().map(|it| it.obstacle).collect()
 }
 

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::message::Obstacle;
 use tandem_protocol::space::DataSize;
 
-use super::deadlines::{report_level, report_use};
+use super::deadlines::{obstacles, report_level, report_use};
 use super::sizes::holders;
 use super::*;
 
@@ -126,6 +127,25 @@ fn a_server_that_has_lost_its_data_needs_space_for_all_of_it() {
         cluster.run(SECOND.scaled(15, 1));
         assert_eq!(holders(&mut cluster, 0), expected, "with {used}");
     }
+}
+
+#[test]
+fn a_server_that_is_too_small_is_named_until_it_is_drained() {
+    let mut cluster = everywhere_without_server_3(None);
+    cluster.kill(3);
+    cluster.start(ServerId(3));
+    cluster.run(SECOND);
+    report_use(&mut cluster, 3, 60);
+    cluster.run(SECOND.scaled(15, 1));
+    let too_small = Obstacle::ServerFull { server: ServerId(3) };
+    assert!(!obstacles(&cluster).contains(&too_small), "the size of the key set is unknown");
+    report_size(&mut cluster, 50);
+    cluster.run(SECOND.scaled(15, 1));
+    assert_eq!(obstacles(&cluster), [too_small]);
+    cluster.ask(ClusterRequest::Drain { server: ServerId(3), drained: true });
+    cluster.run(SECOND.scaled(5, 1));
+    assert_eq!(obstacles(&cluster), []);
+    assert!(cluster.is_redundant());
 }
 
 #[test]

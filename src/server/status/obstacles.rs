@@ -41,7 +41,11 @@ pub fn describe(BlockedKeySets { obstacle, sets }: &BlockedKeySets) -> (String, 
                 "server {} has no space for a replica, and no other server has taken it",
                 server.0
             ),
-            format!("Free or add space on server {}, delete keys, or add a server.", server.0),
+            format!(
+                "Free or add space on server {0}, delete keys, or add a server. If replicas are on \
+                 all servers, run `tandem admin drain {0}` instead of adding one.",
+                server.0
+            ),
         ),
         Obstacle::CopyStalled { from, to } => {
             let (from, to) = (from.0, to.0);
