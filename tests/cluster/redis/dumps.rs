@@ -5,9 +5,11 @@
 //! Method: copy keys of all types, and compare what Redis commands read from the copies.
 //! `tools/interop redis-export` does the same with Redis and Valkey.
 
+use std::fs::Permissions;
 use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
@@ -176,7 +178,12 @@ fn an_export_is_the_only_output_and_fails_without_a_reader() {
     symlink("file", "inner");
     assert!(export(&symlink("inner", "link"), Stdio::null()).status.success());
     let file = cluster.directory().join("file");
-    let expected = std::fs::read(file).expect("the link's target has been created");
+    let expected = std::fs::read(&file).expect("the link's target has been created");
+    let mode = || file.metadata().expect("it exists").mode() & 0o777;
+    assert_eq!(mode(), 0o600);
+    std::fs::set_permissions(&file, Permissions::from_mode(0o640)).expect("it is this user's");
+    assert!(export(&symlink("file", "again"), Stdio::null()).status.success());
+    assert_eq!(mode(), 0o640, "a replaced file keeps its permissions");
     for path in ["-", "/dev/stdout"] {
         assert_eq!(export(path, Stdio::piped()).stdout.len(), expected.len(), "{path}");
         // Unlike a closed pipe, this socket is broken even if another child has inherited it.

@@ -1,7 +1,8 @@
 //! `tandem export --rdb` and `--to`: a consistent snapshot for Redis, of a cluster or a backup.
 
-use std::fs::File;
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, IsTerminal};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -191,26 +192,46 @@ impl RedisExportTask {
     }
 }
 
-/// A regular file is replaced only by a complete export. A device or a pipe is written directly.
+/// A regular file is replaced only by a complete export. A device, a pipe or the descriptor of a
+/// deleted file is written directly.
 fn write_file(
     path: &Path,
     write: impl FnOnce(&File) -> Result<u64, ExportError>,
 ) -> Result<u64, CommandError> {
     let replace = || {
-        if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-            return write(&File::options().write(true).open(path)?);
+        if path.metadata().is_ok_and(|metadata| !metadata.is_file() || metadata.nlink() == 0) {
+            return write(&File::options().write(true).truncate(true).open(path)?);
         }
         // A symbolic link stays, and its target is replaced.
         let target = resolve_links(path)?;
         let directory = target.parent().unwrap_or(Path::new("/"));
         let file = tempfile::NamedTempFile::new_in(directory)?;
         let keys = write(file.as_file())?;
+        if let Ok(replaced) = target.metadata() {
+            inherit_access(file.as_file(), &replaced)?;
+        }
         file.as_file().sync_all()?;
-        file.persist(&target).map_err(|failure| failure.error)?;
+        file.persist(&target).map_err(|failure| match failure.error.kind() {
+            io::ErrorKind::ResourceBusy => {
+                io::Error::other("a mounted file cannot be replaced; mount its directory instead")
+            }
+            _ => failure.error,
+        })?;
         File::open(directory)?.sync_all()?;
         Ok(keys)
     };
     replace().map_err(|error| failure(path, error))
+}
+
+/// Keeps the file readable for the Redis server that will load it, as far as this user may. Another
+/// group does not get the permissions of the former one.
+fn inherit_access(file: &File, replaced: &Metadata) -> io::Result<()> {
+    let has_group = fchown(file, None, Some(replaced.gid())).is_ok();
+    let mask = if has_group { 0o777 } else { 0o707 };
+    file.set_permissions(Permissions::from_mode(replaced.mode() & mask))?;
+    // Only root can give a file away.
+    let _ = fchown(file, Some(replaced.uid()), None);
+    Ok(())
 }
 
 /// Like `canonicalize`, but the file need not exist yet.
