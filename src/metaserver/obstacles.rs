@@ -96,9 +96,7 @@ impl StatusReporter<'_> {
 
     /// Why `row` has no receiver. If every server should have a replica, one of them lacks space.
     fn missing_receiver(&self, row: &SetRow) -> Obstacle {
-        let StatusReporter { state, placement, repair, .. } = *self;
-        let is_short = row.target.len() < state.ledger.cluster().replicas.into();
-        let server = placement.undersized_server(state, repair).filter(|_| is_short);
+        let server = self.placement.undersized_server(self.state, self.repair, row);
         server.map_or(Obstacle::NoReceiver, |server| Obstacle::ServerFull { server })
     }
 

@@ -56,25 +56,32 @@ impl Placement {
         state.ledger.server_ids().filter(is_unfit).collect()
     }
 
-    /// A server that counts as a replica of every key set, but has no space for them.
+    /// A server that counts as a replica of every key set, but has no space for `row`.
     pub(crate) fn undersized_server(
         &self,
         state: ClusterStateRef,
         repair: &Repair,
+        row: &SetRow,
     ) -> Option<ServerId> {
         let is_counted = |row: &SetRow| {
             row.state == SetState::Lost || self.usage.size_of(state.ledger, row.set).is_some()
         };
-        let is_everywhere = replication::is_everywhere(state.options, state.ledger);
-        if !is_everywhere || !state.ledger.sets().all(is_counted) {
+        if !replication::is_everywhere(state.options, state.ledger)
+            || row.target.len() >= state.ledger.cluster().replicas.into()
+        {
             return None;
         }
-        state.registry.listed().find(|&id| {
-            state.ledger.replica_count(id) == 0
-                && !self.is_vacating(state, id)
-                && self.usage.level(id) < SpaceLevel::High
-                && state.connected(id).is_some_and(|it| !self.fits_all_sets(state, repair, it))
-        })
+        let lacks_space = |member: Member| match state.ledger.replica_count(member.server) {
+            0 => {
+                self.usage.level(member.server) < SpaceLevel::High
+                    && state.ledger.sets().all(is_counted)
+                    && !self.fits_all_sets(state, repair, member)
+            }
+            _ => !self.usage.is_awaited(state.now, member.server),
+        };
+        let outsiders = state.registry.listed().filter(|id| !row.target.contains(id));
+        let wanted = outsiders.filter(|&id| !self.is_vacating(state, id));
+        wanted.filter_map(|id| state.available(id)).find(|&it| lacks_space(it)).map(|it| it.server)
     }
 
     /// Whether `member` stays below `space_high` with all key sets. A stale replica needs only

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::Obstacle;
+use tandem_protocol::message::{Obstacle, ReplicationChange};
 use tandem_protocol::space::DataSize;
 
 use super::deadlines::{obstacles, report_level, report_use};
@@ -146,6 +146,18 @@ fn a_server_that_is_too_small_is_named_until_it_is_drained() {
     cluster.run(SECOND.scaled(5, 1));
     assert_eq!(obstacles(&cluster), []);
     assert!(cluster.is_redundant());
+}
+
+#[test]
+fn a_member_is_named_if_one_key_set_does_not_fit_on_it() {
+    let mut cluster = MetaHarness::initialized(MetaOptions { durable: true, ..settings(3, 3, 2) });
+    report_size(&mut cluster, 50);
+    report_use(&mut cluster, 3, 60);
+    let change = ReplicationChange::Everywhere;
+    cluster.ask(ClusterRequest::SetReplication { change, dry_run: false });
+    cluster.run(SECOND.scaled(15, 1));
+    assert_eq!(holders(&mut cluster, 0), [1, 2]);
+    assert_eq!(obstacles(&cluster), [Obstacle::ServerFull { server: ServerId(3) }]);
 }
 
 #[test]

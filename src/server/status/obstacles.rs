@@ -59,8 +59,8 @@ pub fn describe(BlockedKeySets { obstacle, sets }: &BlockedKeySets) -> (String, 
         }
         Obstacle::NoReceiver => (
             "every running server is short of space, drained or already a replica".to_owned(),
-            "Add a server, undrain one, or free space. If replicas are on all servers, drain the \
-             one that is too small."
+            "Start or add a server, undrain one, or free space. Do not kill an in-memory server \
+             that is stopping: it may have the only replica."
                 .to_owned(),
         ),
         Obstacle::HandoverStalled { from, to } => (

@@ -47,8 +47,9 @@ pub fn dry_run(context: &CommandContext, command: MoveCommand) -> Result<Exit, C
     | MoveCommand::Membership(server, Membership::Removed | Membership::Forbidden) = command
     {
         warn_of_remaining_replicas(context, server, &moves)?;
-        if moves.iter().any(|it| it.to.len() == 1 && it.from.len() > 1) {
-            warn_of_single_replicas("would have");
+        let singles = moves.iter().filter(|it| it.to.len() == 1 && it.from.len() > 1).count();
+        if singles > 0 {
+            warn_of_single_replicas(&format!("{} would have", counted(singles, "key set")));
         }
     }
     print_moves(context, &moves)
@@ -62,16 +63,16 @@ pub fn vacate(context: &CommandContext, request: &ClusterRequest) -> Result<u16,
         && let Ok(overview) = block_on(status::fetch(context, REQUEST_TIMEOUT))
         && overview.cluster_details.is_some_and(|it| it.is_everywhere && it.replicas == 1)
     {
-        warn_of_single_replicas("now has");
+        warn_of_single_replicas("each key set now has");
     }
     Ok(moved)
 }
 
 /// Only with `replicas = "all"` does a server's departure lower the replication factor.
-fn warn_of_single_replicas(verb: &str) {
+fn warn_of_single_replicas(subject: &str) {
     print_stderr(format_args!(
-        "tandem: warning: each key set {verb} only one replica; start or add a server, undrain \
-         one, or free space"
+        "tandem: warning: {subject} only one replica; start or add a server, undrain one, or free \
+         space"
     ));
 }
 
