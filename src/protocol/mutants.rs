@@ -259,6 +259,8 @@ mutants! {
         "a full key set discards the intent of a committed transaction";
     QueryRelayedAgain "query-relayed-again"
         "two servers that each take the other for the primary pass a query back and forth";
+    ResolutionNotRelayed "resolution-not-relayed"
+        "transaction records accumulate while two primaries are cut off from each other";
     RetryWaitsForOwnLock "retry-waits-for-own-lock"
         "the retry of a prepare waits for the expiry of a key that its first attempt has locked";
     ReadPassesIntent "read-passes-intent"
@@ -357,6 +359,8 @@ mutants! {
         "a sidecar does not send its subscriber counts to a metaserver that has lost them";
     DrainsWithoutLimit "drains-without-limit"
         "the consumers of queues may add data to a server that has no space left";
+    OverwritesWithoutLimit "overwrites-without-limit"
+        "a durable server accepts overwrites after its reserve is used up";
     FollowerSpaceIgnored "follower-space-ignored"
         "a primary admits a large transaction that does not fit on a secondary";
     IntentsClaimNoSpace "intents-claim-no-space"
@@ -493,6 +497,8 @@ mutants! {
         "a server joins the key sets that are on all servers before it has reported its space";
     FullServerNeedsAllLinks "full-needs-all-links"
         "a full server keeps a key set if one of its replicas cannot reach the receiver";
+    FullServerAwaitsBackoff "full-server-awaits-backoff"
+        "writes stay blocked until the backoff of a receiver that has recovered ends";
     ThirdReplicaJoinsNearlyFull "third-joins-nearly-full"
         "a stale replica rejoins above space_high although its key set has two others";
     UnconnectedServerReceives "unconnected-receives"

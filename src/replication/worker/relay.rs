@@ -1,12 +1,14 @@
-//! A secondary forwards the queries about transactions to its primary (rule 39). A participant that
-//! cannot reach that primary would otherwise keep its keys locked until the link heals.
+//! A secondary forwards queries about transactions, and resolutions, to its primary (rules 39 and
+//! 40). Another primary that cannot reach that one would otherwise keep keys locked, and accumulate
+//! transaction records, until the link heals.
 //!
-//! Equal queries share one call. During a handover, two servers can each take the other for the
-//! primary, and would otherwise pass a query back and forth until their views agree.
+//! Equal queries share one call, and a repeated resolution is refused. During a handover, two
+//! servers can each take the other for the primary, and would otherwise pass a request back and
+//! forth until their views agree.
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Command, Refusal, Reply, TransactionId};
+use tandem_protocol::message::{Command, Refusal, Reply, TransactionId, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Member, RequestHandle};
@@ -27,8 +29,35 @@ pub struct RelayedQueries {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 struct RelayedQuery {
     to: Member,
-    id: TransactionId,
-    may_abort: bool,
+    subject: RelayedSubject,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+enum RelayedSubject {
+    Outcome {
+        id: TransactionId,
+        may_abort: bool,
+    },
+    /// The later resolutions of two such requests may differ, so they cannot share a reply.
+    Resolutions {
+        set: KeySet,
+        first: TransactionNonce,
+    },
+}
+
+impl RelayedSubject {
+    fn of(command: &Command) -> Option<RelayedSubject> {
+        match *command {
+            Command::QueryTransaction { ref id, may_abort } => {
+                Some(RelayedSubject::Outcome { id: **id, may_abort })
+            }
+            Command::Resolve(ref it) if !planted(Mutant::ResolutionNotRelayed) => {
+                let first = it.resolutions.first()?.nonce;
+                Some(RelayedSubject::Resolutions { set: it.set, first })
+            }
+            _ => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -79,8 +108,8 @@ impl RelayedQueries {
 }
 
 impl Worker {
-    /// Forwards `command` if it is a query and this server is a secondary of `set`. Returns whether
-    /// it did.
+    /// Forwards `command` if it has a `RelayedSubject` and this server is a secondary of `set`.
+    /// Returns whether it did.
     pub(super) fn relay(
         &mut self,
         now: Time,
@@ -89,7 +118,7 @@ impl Worker {
         command: &Command,
         effects: &mut Vec<WorkerEffect>,
     ) -> bool {
-        let &Command::QueryTransaction { ref id, may_abort } = command else { return false };
+        let Some(subject) = RelayedSubject::of(command) else { return false };
         let is_secondary =
             |secondaries: &[Member]| self.me.is_some_and(|me| secondaries.contains(&me));
         let configuration =
@@ -102,7 +131,12 @@ impl Worker {
         if self.relayed.waiter_count >= self.limits.queue_requests_max {
             return false;
         }
-        let query = RelayedQuery { to, id: **id, may_abort };
+        let query = RelayedQuery { to, subject };
+        if matches!(subject, RelayedSubject::Resolutions { .. })
+            && self.relayed.tokens.contains_key(&query)
+        {
+            return false;
+        }
         if self.relayed.join(query, handle) {
             return true;
         }

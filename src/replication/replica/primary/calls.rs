@@ -2,7 +2,8 @@
 //!
 //! Every call is idempotent, and its cause is in the replicated state. A call that fails is simply
 //! forgotten: housekeeping, or the next primary, finds the cause again and repeats the call.
-//! A query that fails goes to the next member of its key set, which forwards it (rule 39).
+//! A query or a round of resolutions that fails goes to the next member of its key set, which
+//! forwards it (rules 39 and 40).
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ pub enum CallPurpose {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct OutgoingCalls {
     in_flight: BTreeMap<CallPurpose, OutgoingCall>,
-    /// The member that gets the queries for a key set, after one has failed.
+    /// The member that gets those calls for a key set, after one has failed.
     relays: BTreeMap<KeySet, Member>,
 }
 
@@ -41,7 +42,7 @@ struct OutgoingCall {
     token: CallToken,
     set: KeySet,
     primary: Member,
-    /// The member to try if this query fails.
+    /// The member to try if this call fails.
     next_route: Option<Member>,
     deadline: Time,
 }
@@ -62,8 +63,8 @@ impl OutgoingCalls {
         let set = command.set_in(ctx.view.spread());
         let Some(configuration) = ctx.view.configuration(set) else { return };
         let primary = configuration.primary;
-        let is_query = matches!(purpose, CallPurpose::Query(_));
-        let relays = configuration.secondaries.iter().filter(|it| is_query && **it != ctx.me);
+        let may_relay = matches!(purpose, CallPurpose::Query(_) | CallPurpose::Resolve(_));
+        let relays = configuration.secondaries.iter().filter(|it| may_relay && **it != ctx.me);
         let chosen = self.relays.get(&set);
         let mut remaining = relays.clone().skip_while(|relay| Some(*relay) != chosen);
         let (to, next_route) = match remaining.next() {

@@ -3,7 +3,9 @@
 
 use std::net::SocketAddr;
 
-use tandem_protocol::message::{TransactionId, TransactionNonce};
+use tandem_protocol::message::{
+    Decision, Resolution, ResolveCommand, TransactionId, TransactionNonce,
+};
 use tandem_protocol::types::Revision;
 use tandem_protocol::view::ServerEntry;
 
@@ -66,4 +68,21 @@ fn a_finished_call_releases_its_query_and_its_share_of_the_limit() {
         harness.now += CALL_TIMEOUT;
         harness.settle();
     }
+}
+
+#[test]
+fn resolutions_are_forwarded_once_and_share_no_reply() {
+    let mut harness = secondary(ServerLimits::default());
+    let [first, longer] = [1, 2].map(|count| {
+        let abort =
+            |nonce| Resolution { nonce: TransactionNonce(nonce), decision: Decision::Abort };
+        let resolutions = (1..=count).map(abort).collect();
+        harness.request(Command::Resolve(Box::new(ResolveCommand { set: SET, resolutions })))
+    });
+    let [token] = calls(&harness)[..] else { panic!("{:?}", harness.effects) };
+    assert!(matches!(harness.answer(longer), Some(Reply::Refused(Refusal::NotPrimary { .. }))));
+    assert_eq!(harness.answer(first), None);
+    let reply = Reply::Refused(Refusal::Busy);
+    harness.input(WorkerInput::CallDone { set: SET, token, reply: reply.clone() });
+    assert_eq!(harness.answer(first), Some(&reply));
 }
