@@ -8,7 +8,8 @@
 //!
 //! The primary is the source of the copy, so one that cannot reach the receiver hands over first.
 //! Every other replica should reach the receiver too. If the full server blocks writes, one that
-//! can lead them all is enough, and a cut-off replica may have to move first (rule 80).
+//! can lead them all is enough, and a cut-off replica may have to move first. As the last
+//! resort, a receiver whose copies have stalled is retried before its backoff ends (rule 80).
 
 use std::cmp::Reverse;
 
@@ -23,6 +24,7 @@ use super::targets::without;
 use super::usage::saturating_sum;
 use super::{MOVES_MAX, Placement, PlacementPass};
 use crate::context::ClusterStateRef;
+use crate::repair::ServerPair;
 
 /// The replacement of one server in a target.
 #[derive(Clone, Copy)]
@@ -30,6 +32,13 @@ struct Move {
     set: KeySet,
     from: ServerId,
     to: ServerId,
+}
+
+enum Offload {
+    /// A replica is not known to be cut off from the receiver, and may have to become the primary.
+    Linked(Move),
+    /// The receiver is avoided only because of an earlier stall.
+    Retry(Move),
 }
 
 /// The state of a full server after the moves in progress.
@@ -56,7 +65,14 @@ impl Placement {
         let full: Vec<_> = pass.cx.ledger.server_ids().filter(is_full).collect();
         for server in full {
             for _ in 0..MOVES_MAX {
-                let Some(Move { set, from, to }) = self.next_offload(pass, server) else { break };
+                let Move { set, from, to } = match self.next_offload(pass, server) {
+                    Some(Offload::Linked(step)) => step,
+                    Some(Offload::Retry(Move { set, from, to })) => {
+                        pass.move_replica(set, from, to);
+                        break;
+                    }
+                    None => break,
+                };
                 let primary = pass.cx.ledger.configuration(set).map(|it| it.primary.server);
                 let others = without(pass.cx.ledger.target(set), from);
                 let leader = self.possible_primary(&others, to);
@@ -122,7 +138,7 @@ impl Placement {
     }
 
     /// The next move that relieves `from`.
-    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<Move> {
+    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<Offload> {
         let state = pass.state();
         let ledger = state.ledger;
         let shares = self.shares(state);
@@ -142,7 +158,8 @@ impl Placement {
             let is_new = |&to: &ServerId| state.is_outsider(set, to) && !would_refill(to, set);
             Vec::from_iter(fitting.map(|it| it.server).filter(is_new))
         };
-        let busy = staying.extract_if(.., |set| !pass.repair.is_healthy(state, *set)).count();
+        let is_busy = |set| !pass.repair.is_healthy(state, set) || has_surplus(state, set);
+        let busy = staying.extract_if(.., |set| is_busy(*set)).count();
         let choose = |below: SpaceLevel, links: Links| {
             staying.iter().find_map(|&set| {
                 let mut moves = candidates(set, below).into_iter().map(|to| Move { set, from, to });
@@ -155,13 +172,20 @@ impl Placement {
         let linked =
             choose(SpaceLevel::Soft, Links::All).or_else(|| choose(SpaceLevel::High, Links::All));
         if linked.is_some() || !blocks_writes {
-            return linked;
+            return linked.map(Offload::Linked);
         }
-        choose(SpaceLevel::High, Links::OfPrimary).or_else(|| {
+        let partly_linked = choose(SpaceLevel::High, Links::OfPrimary).or_else(|| {
             // These moves leave the key set on `from`, so `leaving_count` does not count them.
             staying.iter().filter(|_| busy + leaving_count < MOVES_MAX).find_map(|&set| {
                 self.move_cut_off_replica(state, set, from, &candidates(set, SpaceLevel::High))
             })
+        });
+        partly_linked.map(Offload::Linked).or_else(|| {
+            let idle = staying.iter().filter(|_| busy + leaving_count == 0);
+            let moves = idle.flat_map(|&set| {
+                candidates(set, SpaceLevel::High).into_iter().map(move |to| Move { set, from, to })
+            });
+            oldest_stall(pass, moves).map(Offload::Retry)
         })
     }
 
@@ -208,4 +232,25 @@ impl Placement {
             (Reverse(reached(step.to, &others)), shares_zone)
         })
     }
+}
+
+/// Whether a replica of an earlier move has yet to leave. A new primary would have to reach it.
+fn has_surplus(state: ClusterStateRef, set: KeySet) -> bool {
+    let mut members = state.ledger.configuration(set).into_iter().flat_map(|it| it.members());
+    members.any(|it| state.is_available(it) && !state.ledger.target(set).contains(&it.server))
+}
+
+/// The move whose receiver stalled longest ago, of those whose links may all work again.
+fn oldest_stall(pass: &PlacementPass, moves: impl Iterator<Item = Move>) -> Option<Move> {
+    let (state, links) = (pass.state(), pass.repair.links());
+    let pairs = |Move { set, to, .. }| {
+        state.ledger.target(set).iter().map(move |&member| ServerPair::new(member, to))
+    };
+    let is_broken = |pair| links.is_cut(state, pair) || links.has_just_stalled(state, pair);
+    let possible = moves.filter(|&step| {
+        pass.repair.is_settled(state, step.set)
+            && !pairs(step).any(is_broken)
+            && !planted(Mutant::FullServerAwaitsBackoff)
+    });
+    possible.min_by_key(|&step| pairs(step).filter_map(|pair| links.last_stall(pair)).max())
 }

@@ -222,10 +222,12 @@ impl Placement {
             replaced.push(from);
         }
         if let Some(old_primary) = row.target.first().copied().filter(|it| replaced.contains(it)) {
-            // The server with the fewest primaries gets this one, preferably a current member.
+            // Of the servers that reach all others, that with the fewest primaries gets this one,
+            // preferably a current member.
             let weight = |&index: &usize| {
                 let primaries = shares.of(target[index]).map_or(usize::MAX, |it| it.primaries);
-                (primaries, !members.contains(&target[index]))
+                let is_cut_off = target.iter().any(|&it| self.stalls.separates(it, target[index]));
+                (is_cut_off, primaries, !members.contains(&target[index]))
             };
             let index = (0..target.len()).min_by_key(weight).unwrap_or(0);
             target.swap(0, index);

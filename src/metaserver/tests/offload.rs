@@ -195,6 +195,39 @@ fn replicas_that_reach_no_receiver_move_first_if_that_relieves_the_full_server()
 
 /// Servers 2 and 4 each reach two servers of their own, and server 3 reaches only the full one.
 #[test]
+fn blocked_writes_do_not_wait_for_the_backoff_of_a_receiver_that_has_recovered() {
+    let mut measured = Measured::born(1, 2, &[10_000; 3]);
+    let timeout = measured.cluster.settings.stall_timeout();
+    let run = |measured: &mut Measured, timeouts| {
+        let end = measured.cluster.now + timeout.scaled(timeouts, 1);
+        while measured.cluster.now < end {
+            measured.step();
+        }
+    };
+    for server in [1, 2] {
+        measured.cluster.fake(server).stalled_learners.insert(ServerId(3));
+    }
+    measured.capacities[0] = 100;
+    run(&mut measured, 4);
+    assert_eq!(measured.held(1), [0]);
+    for server in [1, 2] {
+        measured.cluster.fake(server).stalled_learners.clear();
+    }
+    run(&mut measured, 3);
+    assert_eq!((measured.held(1), measured.copies_min), (vec![], 2));
+}
+
+#[test]
+fn a_drain_does_not_hand_over_across_a_known_cut() {
+    let mut measured = Measured::born(1, 3, &[10_000; 4]);
+    super::deadlines::cut(&mut measured.cluster, 2, 3);
+    measured.cluster.send(2, ToMeta::PeerUnreachable(measured.cluster.member(3)));
+    measured.cluster.ask(ClusterRequest::Drain { server: ServerId(1), drained: true });
+    measured.until("it has left", |it| it.held(1).is_empty());
+    assert_eq!(measured.cluster.configuration(0).primary.server, ServerId(4));
+}
+
+#[test]
 fn a_cut_off_replica_and_its_receiver_do_not_swap_forever() {
     let mut measured = Measured::born(1, 3, &[10_000; 8]);
     let pairs = (2..=8).flat_map(|from| (from + 1..=8).map(move |to| (from, to)));
