@@ -257,6 +257,8 @@ pub enum WorkerInput {
     /// This server's space usage, if that is measured.
     Space {
         space: SpaceUsage,
+        /// The reserve of a full server is used up (rule 16).
+        is_exhausted: bool,
     },
     /// The limit on `SpaceClaims::total` of this worker (rule 79). It follows each measurement, and
     /// each change of another worker's claims.
@@ -398,6 +400,13 @@ pub enum StoreRead {
     /// Count the records, after exactly the store effects that precede this read, even if the read
     /// completes later. Completes as `CountDone`.
     Count { set: KeySet, token: ReadToken },
+}
+
+impl From<SpaceUsage> for WorkerInput {
+    /// A measurement without compactions.
+    fn from(space: SpaceUsage) -> WorkerInput {
+        WorkerInput::Space { space, is_exhausted: space.is_exhausted() }
+    }
 }
 
 impl StoreRead {

@@ -210,6 +210,12 @@ impl DurableEngine {
         self.layers.frozen.clone()
     }
 
+    /// The log file at which a replay starts. The last checkpoint covers the earlier ones.
+    #[must_use]
+    pub fn log_from(&self) -> u64 {
+        self.log_from
+    }
+
     /// Records that the checkpoint is durable, and that replay now starts at file `log_from`.
     /// Returns the file number below which the log may be removed. That is the previous
     /// checkpoint's position, in case this checkpoint turns out to be torn.

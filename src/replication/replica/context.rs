@@ -44,6 +44,8 @@ pub struct ReplicaContext<'a> {
     /// How full this server is, or `None` if that is not measured.
     pub level: Option<SpaceLevel>,
     pub is_exhausted: bool,
+    /// The cluster has the durable engine.
+    pub is_durable: bool,
     /// See `StorageReports::has_spare_space`.
     pub has_spare_space: bool,
     /// See `WorkerInput::SpaceBudget`.

@@ -342,7 +342,11 @@ impl WorkerHarness {
 
 /// Server 1 as primary of epoch 1, open and with a lease from its secondary, server 2.
 pub fn open_primary(limits: ServerLimits) -> WorkerHarness {
-    let mut harness = WorkerHarness::new(limits);
+    open_primary_of(settings(limits, 1))
+}
+
+pub fn open_primary_of(settings: WorkerSettings) -> WorkerHarness {
+    let mut harness = WorkerHarness::of(settings);
     harness.input(WorkerInput::MetaUp);
     harness.learn(configuration(1, 1, &[2]), &[]);
     harness.up(2, 10);

@@ -344,6 +344,7 @@ impl Worker {
             clock: self.clock.read(now, me),
             level: self.storage.level(),
             is_exhausted: self.storage.is_exhausted(),
+            is_durable: self.storage.disk().is_some(),
             has_spare_space: self.storage.has_spare_space(),
             space_budget: self.storage.budget(),
             memory,
@@ -456,14 +457,20 @@ impl Worker {
         self.pending.resyncs.schedule(now, self.timing.stuck(), expects_chunks, effects);
     }
 
-    fn on_space(&mut self, now: Time, space: SpaceUsage, effects: &mut Vec<WorkerEffect>) {
+    fn on_space(
+        &mut self,
+        now: Time,
+        space: SpaceUsage,
+        is_exhausted: bool,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
         let previous = (self.storage.level(), self.storage.is_exhausted());
-        self.storage.set_space(space);
+        self.storage.set_space(space, is_exhausted);
         self.release_snapshots_if_short(now, effects);
         if self.me.is_some() {
             self.storage.report_space(&self.meta, effects);
         }
-        if previous != (Some(space.level), space.is_exhausted()) {
+        if previous != (Some(space.level), is_exhausted) {
             self.for_each_replica(now, effects, Replica::on_space_level_changed);
         }
     }
@@ -620,7 +627,9 @@ impl Machine for Worker {
             WorkerInput::DiskGenerationSynced { generation, asked } => {
                 self.on_disk_generation_synced(generation, asked, effects)
             }
-            WorkerInput::Space { space } => self.on_space(now, space, effects),
+            WorkerInput::Space { space, is_exhausted } => {
+                self.on_space(now, space, is_exhausted, effects);
+            }
             WorkerInput::SpaceBudget(budget) => {
                 self.storage.set_budget(budget);
                 self.report_free_space(now, effects);

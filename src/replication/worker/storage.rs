@@ -37,6 +37,7 @@ pub struct StorageReports {
     reports_for_server: bool,
     /// `None` if space is not measured.
     space: Option<SpaceUsage>,
+    is_exhausted: bool,
     has_spare_space: bool,
     budget: Option<FreeSpace>,
     /// The free space that all followers have reported, or are about to.
@@ -76,6 +77,7 @@ impl StorageReports {
         StorageReports {
             reports_for_server,
             space: None,
+            is_exhausted: false,
             has_spare_space: true,
             budget: None,
             reported_free: None,
@@ -93,7 +95,7 @@ impl StorageReports {
     }
 
     pub fn is_exhausted(&self) -> bool {
-        self.space.is_some_and(|space| space.is_exhausted())
+        self.is_exhausted
     }
 
     /// Whether the server has space for the snapshots of learners (rule 12).
@@ -108,8 +110,9 @@ impl StorageReports {
         self.report_age(meta, effects);
     }
 
-    pub fn set_space(&mut self, space: SpaceUsage) {
+    pub fn set_space(&mut self, space: SpaceUsage, is_exhausted: bool) {
         self.space = Some(space);
+        self.is_exhausted = is_exhausted;
         self.has_spare_space =
             space.level == SpaceLevel::Ok && space.per_mille() < SNAPSHOTS_PER_MILLE_MAX;
     }

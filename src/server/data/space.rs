@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tandem_config::Engine;
-use tandem_disk::durable::CHECKPOINT_FILES;
 use tandem_disk::durable::base::BaseStore;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
+use tandem_disk::durable::{CHECKPOINT_FILES, RUNS_MAX, RUNS_MAX_WHEN_FULL};
 use tandem_os::clock;
 use tandem_protocol::space::{FreeSpace, Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::Span;
@@ -53,6 +53,18 @@ const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
 const COMPACTION_FACTOR: u64 = 3;
 const LARGE_COMPACTION_SHARE: u64 = 4;
 const LARGE_COMPACTION_BYTES: u64 = 1 << 30;
+
+/// With more runs in level 0, no compaction has fitted for a long time. The server is then
+/// exhausted, so that the remaining runs are left for the checkpoints of deletes.
+const RUNS_EXHAUSTED: usize = RUNS_MAX.midpoint(RUNS_MAX_WHEN_FULL);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SpaceMeasurement {
+    space: SpaceUsage,
+    is_exhausted: bool,
+    /// The cause is a store with more than `RUNS_EXHAUSTED` runs.
+    awaits_compaction: bool,
+}
 
 /// What a worker had written when it last measured, or the sum for all workers.
 #[derive(Clone, Copy, Default)]
@@ -132,10 +144,12 @@ impl SpaceGauge {
         self.bases[worker].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn bases(&self) -> impl Iterator<Item = Arc<dyn BaseStore>> {
+        (0..self.bases.len()).filter_map(|worker| self.base(worker).as_ref()?.upgrade())
+    }
+
     fn compaction_bytes(&self) -> u64 {
-        let bases =
-            (0..self.bases.len()).filter_map(|worker| self.base(worker).as_ref()?.upgrade());
-        bases.map(|base| base.compaction_bytes()).sum()
+        self.bases().map(|base| base.compaction_bytes()).sum()
     }
 
     /// Records a worker's progress, and returns the sum for all workers.
@@ -177,12 +191,13 @@ impl SpaceGauge {
         free.less(backlog).map(|bytes| bytes - logs.min(bytes / 2))
     }
 
-    /// Measures the server's space. `before` is the previous level. The server is also full if its
-    /// checkpoints, which cannot be refused, will fill it with `backlog`.
+    /// Measures the server's space. The server is also full if its checkpoints, which cannot be
+    /// refused, will fill it with `backlog`.
     ///
-    /// The output of running compactions does not count towards the level, because they soon free
-    /// more. It is in the bytes used, so a burst of writes waits instead of being refused.
-    fn measure(&self, before: SpaceLevel, backlog: u64) -> Result<SpaceUsage> {
+    /// The output of running compactions makes it neither full nor exhausted, because they soon end.
+    /// It is in the bytes used, so a burst of writes waits instead of being refused.
+    fn measure(&self, previous: SpaceMeasurement, backlog: u64) -> Result<SpaceMeasurement> {
+        let before = previous.space.level;
         let temporary_before = self.compaction_bytes();
         let spaces = match self.engine {
             Engine::Memory => {
@@ -222,7 +237,16 @@ impl SpaceGauge {
             .flatten()
             .map(space)
             .max_by_key(|it| (it.level, Reverse(room(it)), it.per_mille()));
-        Ok(scarcest.unwrap_or_default())
+        let mut space = scarcest.unwrap_or_default();
+        let lasting = SpaceUsage { used: space.used.saturating_sub(temporary), ..space };
+        let awaits_compaction = self.bases().any(|base| base.runs() > RUNS_EXHAUSTED);
+        let is_exhausted = awaits_compaction
+            || lasting.is_exhausted()
+            || previous.is_exhausted && space.is_exhausted();
+        if awaits_compaction {
+            space.level = SpaceLevel::Hard;
+        }
+        Ok(SpaceMeasurement { space, is_exhausted, awaits_compaction })
     }
 }
 
@@ -248,7 +272,8 @@ pub fn disk_usage(path: &Path) -> io::Result<DiskSpaceUsage> {
 pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: WorkerId) {
     let mut rules = context.access.subscribe();
     let workers = context.metrics.len();
-    let mut known: Option<SpaceUsage> = None;
+    let mut known: Option<SpaceMeasurement> = None;
+    let mut retry_free_bytes = 0;
     let mut next = clock::now();
     let mut trigger = ReclaimTrigger::new(clock::now());
     loop {
@@ -278,13 +303,15 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             let written = machine.space_claims().written;
             context.gauge.record(worker, WriteProgress { written, backlog, idle_backlog })
         });
-        let before = known.map_or(SpaceLevel::Ok, |it| it.level);
+        let previous = known.unwrap_or_default();
+        let before = previous.space.level;
         // A hung disk must not block requests that are served from memory.
         let measuring = context.clone();
-        let measure = move || measuring.gauge.measure(before, progress.idle_backlog);
+        let measure = move || measuring.gauge.measure(previous, progress.idle_backlog);
         let measured = tokio::task::spawn_blocking(measure).await;
-        let space = match measured {
-            Ok(Ok(space)) => space,
+        let measured @ SpaceMeasurement { space, is_exhausted, awaits_compaction } = match measured
+        {
+            Ok(Ok(measured)) => measured,
             Ok(Err(error)) => {
                 tracing::warn!("{error:#}");
                 continue;
@@ -305,23 +332,33 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         // Even without an input, the worker gets its new budget.
         driver.inputs([]);
         driver.settle();
+        let free_bytes = space.capacity.saturating_sub(space.used);
         let is_low_on_space = space.level >= SpaceLevel::High;
         if is_low_on_space || before >= SpaceLevel::High {
-            let free_bytes = is_low_on_space.then(|| space.capacity.saturating_sub(space.used));
+            let free_bytes = is_low_on_space.then_some(free_bytes);
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, free_bytes));
+        }
+        // Compactions otherwise follow checkpoints, and an exhausted server may have none.
+        if !awaits_compaction {
+            retry_free_bytes = 0;
+        } else if free_bytes > retry_free_bytes {
+            retry_free_bytes = free_bytes + free_bytes / 4;
+            driver.with(|_, runtime| runtime.engine.retry_compaction());
         }
         reclaim_if_due(&driver, &mut trigger, &context, &space, has_caches);
         // Whole percents are shown, so smaller changes are not reported.
-        let shown = |it: &SpaceUsage| (it.level, it.of, it.capacity, it.per_mille() / 10);
-        if known.as_ref().map(shown) == Some(shown(&space)) {
+        let shown = |SpaceMeasurement { space, is_exhausted, .. }| {
+            (space.level, space.of, space.capacity, space.per_mille() / 10, is_exhausted)
+        };
+        if known.map(shown) == Some(shown(measured)) {
             continue;
         }
         if worker == WorkerId(0) {
             log_level_change(before, &space);
         }
-        known = Some(space);
+        known = Some(measured);
         context.metrics[usize::from(worker.0)].on_space(&space);
-        driver.submit(WorkerInput::Space { space });
+        driver.submit(WorkerInput::Space { space, is_exhausted });
     }
 }
 
@@ -408,17 +445,21 @@ mod tests {
         }
     }
 
+    fn measure(gauge: &SpaceGauge, backlog: u64) -> SpaceUsage {
+        gauge.measure(SpaceMeasurement::default(), backlog).expect("it can be measured").space
+    }
+
     #[test]
     fn used_memory_is_the_sum_over_all_workers() {
         assert!(!gauge(Engine::Memory, None).measures());
         let gauge = gauge(Engine::Memory, Some(1_000));
         gauge.hold(WorkerId(0), 500);
-        let space = gauge.measure(SpaceLevel::Ok, 0).expect("memory can be measured");
+        let space = measure(&gauge, 0);
         assert_eq!((space.level, space.used), (SpaceLevel::Ok, 500));
-        let space = gauge.measure(SpaceLevel::Ok, 500).expect("memory can be measured");
+        let space = measure(&gauge, 500);
         assert_eq!((space.level, space.used), (SpaceLevel::Hard, 500), "a backlog counts");
         gauge.hold(WorkerId(1), 500);
-        let space = gauge.measure(SpaceLevel::Ok, 0).expect("memory can be measured");
+        let space = measure(&gauge, 0);
         assert_eq!(
             (space.level, space.of, space.used),
             (SpaceLevel::Hard, Resource::Memory, 1_000)
@@ -427,18 +468,17 @@ mod tests {
 
     #[test]
     fn the_fuller_of_capacity_and_file_system_counts() {
-        let all = gauge(Engine::Durable, None).measure(SpaceLevel::Ok, 0).expect("a directory");
+        let all = measure(&gauge(Engine::Durable, None), 0);
         assert_eq!(all.of, Resource::Disk);
         assert!(all.used > 0 && all.used <= all.capacity, "{all:?}");
-        let own = gauge(Engine::Durable, Some(1)).measure(SpaceLevel::Ok, 0).expect("a directory");
+        let own = measure(&gauge(Engine::Durable, Some(1)), 0);
         assert_eq!(
             (own.level, own.capacity),
             (SpaceLevel::Hard, 1),
             "its files are more than a byte"
         );
         assert!(own.used < all.used, "{own:?} compared with {all:?}");
-        let roomy =
-            gauge(Engine::Durable, Some(64 << 20)).measure(SpaceLevel::Ok, 0).expect("a directory");
+        let roomy = measure(&gauge(Engine::Durable, Some(64 << 20)), 0);
         assert_eq!(roomy.capacity, 64 << 20, "it is emptier, but is reached first");
     }
 }

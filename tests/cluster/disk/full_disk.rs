@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem::client::{Client, Error, NotDone, Operation, Refusal, Session, block_on};
 use tandem_local::{CLIENT, ClusterSpec, Role, status};
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::message::{Batch, ClusterAnswer, ClusterRequest, Step};
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::types::{Incarnation, ServerId};
 
@@ -222,23 +222,68 @@ fn deletes_free_a_disk_on_which_no_compaction_fits() {
     });
 }
 
+/// Fills the disk, overwrites the first `keys_max` keys with small values until that is refused too,
+/// and requires that deletes free the disk.
+fn check_overwrites_on_a_full_disk(settings: &[&str], keys_max: u32) {
+    let (_cluster, _disk, client) =
+        start("48m", &[settings, &["suspect = \"2s\"", "grace = \"2s\""]].concat());
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    let is_accepted = |result| match result {
+        Ok(_) => true,
+        Err(Error::NotDone { why: NotDone::Refused(Refusal::Full { .. }), .. }) => false,
+        Err(other) => panic!("{other}"),
+    };
+    // Returns whether any of 16 writes was accepted.
+    let write = |first: u32, modulus: u32, bytes| {
+        let put = |it| Operation::Put { key: key(it % modulus), value: noise(it, bytes) };
+        let results = block_on(session.batch(Vec::from_iter((first..first + 16).map(put))));
+        results.into_iter().map(is_accepted).filter(|&it| it).count() > 0
+    };
+    // A compaction that fails causes a brief refusal too.
+    let mut count = 0;
+    wait::until("a full disk", RECOVERY_TIMEOUT, || {
+        while write(count, u32::MAX, 8_000) {
+            count += 16;
+        }
+        (count >= 3_000).then_some(()).ok_or_else(|| format!("{count} keys"))
+    });
+    let refused = (0..20_000).find(|round| !write(16 * round, count.min(keys_max), 1_000));
+    assert!(refused.is_some(), "a compaction fits: {:?}", space(&client));
+    for first in (0..=count).step_by(16) {
+        let deletes = (first..first + 16).map(|number| Operation::Delete { key: key(number) });
+        assert!(block_on(session.batch(Vec::from_iter(deletes))).into_iter().all(is_accepted));
+    }
+    until_level(&client, |level| level == SpaceLevel::Ok);
+}
+
+#[test]
+fn overwrites_leave_the_space_that_deletes_need() {
+    isolated(|| check_overwrites_on_a_full_disk(&[], u32::MAX));
+}
+
+#[test]
+fn overwrites_leave_the_runs_that_deletes_need() {
+    isolated(|| check_overwrites_on_a_full_disk(&["checkpoint_log = \"512KiB\""], 16));
+}
+
 #[test]
 fn a_completely_full_disk_loses_no_write() {
     isolated(|| {
         let (mut cluster, mut disk, client, session) = filled("320m");
         let before = epochs(&client);
         let load = start_load(&client, 2, 100);
-        // Overwrites of small values are accepted until the log's space is used up.
-        let put_small_values = |session: &Session| {
-            let put = |seed| Operation::Put { key: noise(seed, 1_000), value: noise(seed, 1_000) };
-            block_on(session.batch(Vec::from_iter((0..128).map(put)))).iter().all(Result::is_ok)
-        };
-        assert!(put_small_values(&session));
         disk.take(100);
+        // Messages are accepted until the log's space is used up.
         let impatient = client.session().with_timeout(Duration::from_secs(1));
-        let overwrite = || put_small_values(&impatient);
+        let publish = || {
+            let sent = (0..128).map(|seed| {
+                let steps = vec![Step::publish(key(seed), noise(seed, 2_000))];
+                impatient.engine().execute_batch(Batch { conditions: Vec::new(), steps })
+            });
+            block_on(futures_util::future::join_all(sent)).iter().all(Result::is_ok)
+        };
         wait::until("a log without space for its next file", RECOVERY_TIMEOUT, || {
-            let _ = overwrite();
+            let _ = publish();
             disk.take(100);
             let stalls = cluster.log("server-2").contains("the disk is full: writes are blocked");
             stalls.then_some(()).ok_or_else(|| "writes go on".to_owned())
@@ -248,7 +293,7 @@ fn a_completely_full_disk_loses_no_write() {
         // Free enough space for two log files, but not for a checkpoint.
         wait::until("a deferred checkpoint", RECOVERY_TIMEOUT, || {
             // A checkpoint may have been postponed earlier, so also wait for the blocked writes.
-            if !overwrite() {
+            if !publish() {
                 disk.give(21 << 20);
                 return Err("writes are blocked".to_owned());
             }
@@ -271,7 +316,7 @@ fn a_completely_full_disk_loses_no_write() {
         });
         // The overdue checkpoint must not block writes that fit in the log.
         wait::until("a write on the full disk", RECOVERY_TIMEOUT, || {
-            overwrite().then_some(()).ok_or_else(|| "writes are blocked".to_owned())
+            publish().then_some(()).ok_or_else(|| "writes are blocked".to_owned())
         });
         disk.give(u64::MAX);
         wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {

@@ -129,7 +129,7 @@ fn rewrites_of_values_stop_when_the_space_is_used_up() {
     assert_eq!(node.call(standalone(ttl_changes(1))), BUSY);
 
     let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
-    node.input(WorkerInput::Space { space });
+    node.input(WorkerInput::from(space));
     assert_eq!(node.call(overwrite(2_000)), FULL, "it is part of a burst");
     node.run_for(200);
     assert_eq!(node.call(standalone(ttl_changes(1))), FULL);

@@ -90,7 +90,7 @@ fn a_write_waits_while_an_operation_loads_pages() {
 fn a_full_server_accepts_pops_and_deletes_and_refuses_pushes() {
     let mut node = node_with_list(ServerLimits::default());
     let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
-    node.input(WorkerInput::Space { space });
+    node.input(WorkerInput::from(space));
     let push = on_list(ListOperation::push(ListEnd::Right, elements(0..1)));
     assert!(matches!(node.call(push), Reply::Refused(Refusal::Full { .. })));
     // A refused step on a new key, and one after a step that has left its collection open.

@@ -131,7 +131,7 @@ fn a_write_is_refused_if_the_server_becomes_full_between_its_slices() {
     let stats = std::iter::repeat_n(Step::stat(key(0, 0)), 1_000);
     let sent = node.start(standalone([put(&key(0, 0), "new")].into_iter().chain(stats).collect()));
     let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
-    node.turn(WorkerInput::Space { space });
+    node.turn(WorkerInput::from(space));
     assert_eq!(node.finish(sent).0, Reply::Refused(Refusal::Busy));
     assert_eq!(node.stored(&key(0, 0)), None);
 }
@@ -141,13 +141,13 @@ fn a_consumer_is_refused_if_the_reserve_runs_out_between_its_slices() {
     for (used, is_stored) in [(970, true), (990, false)] {
         let mut node = node();
         let full = SpaceUsage { level: SpaceLevel::Hard, capacity: 1_000, ..SpaceUsage::default() };
-        node.turn(WorkerInput::Space { space: SpaceUsage { used: 960, ..full } });
+        node.turn(WorkerInput::from(SpaceUsage { used: 960, ..full }));
         let stats = std::iter::repeat_n(Step::stat(key(0, 0)), 1_000);
         let steps = [put(&key(0, 0), "new")].into_iter().chain(stats).collect();
         let conditions = vec![Condition { key: key(0, 0), requires: Requirement::Draining }];
         let (batch, role) = (Batch { conditions, steps }, BatchRole::Standalone);
         let sent = node.start(Command::Batch(Box::new(BatchCommand { batch, role })));
-        node.turn(WorkerInput::Space { space: SpaceUsage { used, ..full } });
+        node.turn(WorkerInput::from(SpaceUsage { used, ..full }));
         assert_eq!(node.finish(sent).0 != Reply::Refused(Refusal::Busy), is_stored, "{used}");
         assert_eq!(node.stored(&key(0, 0)).is_some(), is_stored, "{used}");
     }
@@ -156,7 +156,7 @@ fn a_consumer_is_refused_if_the_reserve_runs_out_between_its_slices() {
 #[test]
 fn a_write_is_refused_if_the_server_had_space_only_between_its_slices() {
     let mut node = node();
-    let space = |level| WorkerInput::Space { space: SpaceUsage { level, ..SpaceUsage::default() } };
+    let space = |level| WorkerInput::from(SpaceUsage { level, ..SpaceUsage::default() });
     let stats = || std::iter::repeat_n(Step::stat(key(0, 0)), 200);
     let steps = stats().chain([put(&key(0, 0), "new")]).chain(stats().cycle().take(4_000));
     node.turn(space(SpaceLevel::Hard));

@@ -24,8 +24,8 @@ use crate::space_claims::BURST_BYTES_MIN;
 /// shorter than their default timeout, so that they get the cause if there is nothing to evict.
 const EVICTION_GRACE: Span = Span::from_millis(3_000);
 
-/// A pop rewrites a page of this size and is never refused, so neither is such an overwrite. That
-/// keeps locks and heartbeats working on a full server.
+/// A pop rewrites a page of this size and is never refused. Such an overwrite is refused only by an
+/// exhausted server, which keeps locks and heartbeats working on a full one.
 const SMALL_REWRITE_BYTES_MAX: usize = 1 << 10;
 
 /// The servers that must store every write of a key set, and that lack space.
@@ -66,6 +66,17 @@ impl SpaceShortage {
 
     pub fn limits_any_key(self) -> bool {
         self != SpaceShortage::default()
+    }
+
+    /// A disk keeps a replaced value until it is compacted, so overwrites could take the space that
+    /// deletes need.
+    ///
+    /// # Errors
+    /// A durable server is exhausted.
+    pub fn check_overwrite(self, ctx: &ReplicaContext<'_>) -> Result<(), Refusal> {
+        let is_refused =
+            self.is_exhausted && ctx.is_durable && !planted(Mutant::OverwritesWithoutLimit);
+        self.full.filter(|_| is_refused).map_or(Ok(()), |server| Err(Refusal::Full { server }))
     }
 
     /// # Errors

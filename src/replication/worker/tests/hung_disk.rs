@@ -49,7 +49,7 @@ fn a_full_disk_does_not_excuse_a_hung_lookup() {
     for hangs in [false, true] {
         let mut harness = open_primary(ServerLimits::default());
         let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
-        harness.input(WorkerInput::Space { space });
+        harness.input(WorkerInput::from(space));
         harness.never_reads = hangs;
         harness.request(Command::Get { key: Bytes::from_static(b"k") });
         pass_with_secondary(&mut harness, 21_000);

@@ -24,7 +24,7 @@ fn has(harness: &WorkerHarness, effect: StoreEffect) -> bool {
 
 fn space(used: u64) -> WorkerInput {
     let level = SpaceLevel::Ok;
-    WorkerInput::Space { space: SpaceUsage { level, used, capacity: 100, ..SpaceUsage::default() } }
+    WorkerInput::from(SpaceUsage { level, used, capacity: 100, ..SpaceUsage::default() })
 }
 
 fn learner() -> WorkerHarness {
@@ -103,7 +103,7 @@ fn a_restore_waits_for_an_overdue_checkpoint() {
 
 #[test]
 fn a_restore_waits_only_on_a_full_server() {
-    let level = |level| WorkerInput::Space { space: SpaceUsage { level, ..SpaceUsage::default() } };
+    let level = |level| WorkerInput::from(SpaceUsage { level, ..SpaceUsage::default() });
     let mut harness = learner();
     harness.input(WorkerInput::PeerDown { link: LinkId(20) });
     harness.input(level(SpaceLevel::Hard));

@@ -3,22 +3,24 @@
 //! Method: one worker. The test acts as its peers and its store. The store is empty, so all values
 //! are in the window.
 
-use tandem_protocol::message::{ResyncBase, TransactionNonce};
+use tandem_protocol::message::{DiskIdentity, ResyncBase, TransactionNonce};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::space::{FreeSpace, SpaceLevel, SpaceUsage};
 use tandem_protocol::system::ResidentKey;
 use tandem_protocol::types::{
-    ChangedKeys, EntryChange, LogEntryId, Record, ReplicationLogEntry, Revision, RowsChange,
+    ChangedKeys, DiskGeneration, EntryChange, LogEntryId, Record, ReplicationLogEntry, Revision,
+    RowsChange, StateDirectoryId,
 };
 
 use super::*;
+use crate::worker::harness::open_primary_of;
 
 fn full(server: u16) -> Option<Reply> {
     Some(Reply::Refused(Refusal::Full { server: ServerId(server) }))
 }
 
 fn measured(level: SpaceLevel) -> WorkerInput {
-    WorkerInput::Space { space: SpaceUsage { level, ..SpaceUsage::default() } }
+    WorkerInput::from(SpaceUsage { level, ..SpaceUsage::default() })
 }
 
 fn says(harness: &mut WorkerHarness, level: SpaceLevel) {
@@ -79,6 +81,26 @@ fn a_full_primary_refuses_only_writes_that_add_data() {
     assert!(matches!(harness.answer(read), Some(Reply::Absent { .. })), "reads continue");
     harness.input(measured(SpaceLevel::High));
     assert!(admits(&mut harness, put("another", "space is free again, without a notification")));
+}
+
+#[test]
+fn an_exhausted_disk_refuses_overwrites_and_accepts_deletes() {
+    let disk =
+        DiskIdentity { directory_id: StateDirectoryId([7; 16]), generation: DiskGeneration(1) };
+    for disk in [Some(disk), None] {
+        let settings = WorkerSettings { disk, ..settings(ServerLimits::default(), 1) };
+        let mut harness = open_primary_of(settings);
+        assert!(admits(&mut harness, put("k", "four")) && admits(&mut harness, put("number", "8")));
+        let space = SpaceUsage { level: SpaceLevel::Hard, ..SpaceUsage::default() };
+        harness.input(WorkerInput::Space { space, is_exhausted: true });
+        let increment = Command::Incr { key: Bytes::from_static(b"number"), by: 1 };
+        for overwrite in [put("k", "4444"), increment] {
+            assert_eq!(admits(&mut harness, overwrite), disk.is_none());
+        }
+        assert!(admits(&mut harness, Command::Delete { key: Bytes::from_static(b"k") }));
+        harness.input(WorkerInput::Space { space, is_exhausted: false });
+        assert!(admits(&mut harness, put("number", "1")));
+    }
 }
 
 fn grant_leases_for_two_seconds(harness: &mut WorkerHarness) {

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use anyhow::Result;
 use tandem_disk::durable::DurableEngine;
+use tandem_disk::durable::base::MajorCompaction;
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Incarnation, KeySet};
@@ -156,11 +157,13 @@ impl WorkerStorage {
     /// Starts a checkpoint if one is due, the log has a file for it, and the replicas have taken
     /// over the recovered state.
     pub fn checkpoint_if_due(&mut self, machine: &Worker) {
-        if let WorkerStorage::Durable(engine, disk) = self
-            && engine.wants_checkpoint()
-            && disk.can_checkpoint()
-            && let Some(replicas) = machine.snapshot_replicas()
-        {
+        let WorkerStorage::Durable(engine, disk) = self else { return };
+        if !engine.wants_checkpoint() {
+            return;
+        }
+        if !disk.can_checkpoint() {
+            disk.free_log_space(engine.log_from());
+        } else if let Some(replicas) = machine.snapshot_replicas() {
             let (batch, checkpoint) = engine.begin_checkpoint(replicas);
             disk.checkpoint(batch, checkpoint);
         }
@@ -172,6 +175,13 @@ impl WorkerStorage {
             engine.request_reclaim();
         }
         self.checkpoint_if_due(machine);
+    }
+
+    /// Starts the compactions that have not fitted on the disk.
+    pub fn retry_compaction(&mut self) {
+        if let WorkerStorage::Durable(engine, disk) = self {
+            disk.compact(MajorCompaction { live_bytes: engine.live_bytes() });
+        }
     }
 
     /// Whether writes are waiting to be submitted.
@@ -206,6 +216,10 @@ impl WorkerStorage {
             DiskEvent::Checkpointed(log_from) => {
                 let written = engine.frozen();
                 disk.on_checkpointed(engine.end_checkpoint(log_from), written);
+                Vec::new()
+            }
+            DiskEvent::CheckpointPostponed => {
+                disk.free_log_space(engine.log_from());
                 Vec::new()
             }
             DiskEvent::Found(rows) => {

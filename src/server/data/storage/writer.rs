@@ -62,6 +62,8 @@ pub enum DiskEvent {
     Synced(u64),
     /// The checkpoint is durable, and covers the log before this file.
     Checkpointed(u64),
+    /// The checkpoint does not fit on the disk, and is retried.
+    CheckpointPostponed,
     /// The result of an asynchronous read.
     Found(DiskReadResult),
     /// The results of key counts.
@@ -86,6 +88,8 @@ pub struct DiskThreads {
     warned_at: Option<Time>,
     /// The latest value of `WriteAheadLog::can_cut`.
     can_cut: Arc<AtomicBool>,
+    /// The argument of the last `free_log_space`.
+    freed_below: u64,
 }
 
 impl DiskThreads {
@@ -126,7 +130,16 @@ impl DiskThreads {
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads { work, merges, readers, counter, hold_max, warned_at: None, can_cut })
+        Ok(DiskThreads {
+            work,
+            merges,
+            readers,
+            counter,
+            hold_max,
+            warned_at: None,
+            can_cut,
+            freed_below: 0,
+        })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
@@ -154,6 +167,19 @@ impl DiskThreads {
     /// Removes the log files below `file`, and frees the overlay that a checkpoint has written.
     pub fn on_checkpointed(&mut self, file: u64, written: Option<Arc<Overlay>>) {
         self.ask(LogWriterTask::Forget(file, written));
+    }
+
+    /// Removes the log files below `file`, which the last checkpoint covers, without waiting for the
+    /// next one. That checkpoint lacks space, and nothing else could free any.
+    pub fn free_log_space(&mut self, file: u64) {
+        if std::mem::replace(&mut self.freed_below, file) != file {
+            self.ask(LogWriterTask::Forget(file, None));
+        }
+    }
+
+    pub fn compact(&self, compaction: MajorCompaction) {
+        // The compaction thread exits only after it has reported its error.
+        let _ = self.merges.send(Some(compaction));
     }
 
     /// Deletes the tables that only a released snapshot has kept.
@@ -386,6 +412,7 @@ impl WalWriter {
                     Err(BaseStoreError::Full(detail)) if !events.is_closed() => {
                         if !std::mem::replace(&mut put_off, true) {
                             tracing::error!(detail, "checkpoint postponed: the disk is full");
+                            let _ = events.send(DiskEvent::CheckpointPostponed);
                         }
                         std::thread::sleep(FULL_RETRY);
                     }

@@ -201,6 +201,7 @@ impl<'a> Evaluator<'a> {
                 self.shortage.check_growth(&self.ctx.policy.caches, key)
             }
             Some(bytes) if self.shortage.full.is_some() => {
+                self.shortage.check_overwrite(self.ctx)?;
                 check_rewrite(self.ctx, self.followers, bytes)
             }
             Some(_) | None => Ok(()),

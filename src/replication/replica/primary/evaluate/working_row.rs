@@ -68,7 +68,9 @@ impl WorkingKey for WorkingRow<'_> {
             return Err(Refusal::Busy);
         }
         // An existing counter grows by a few digits at most, so a full server still accepts that.
-        if !(matches!(action, Action::Increment(_)) && old_length.is_some()) {
+        if matches!(action, Action::Increment(_)) && old_length.is_some() {
+            self.evaluator.shortage.check_overwrite(self.evaluator.ctx)?;
+        } else {
             self.evaluator.check_space(&self.row.key, old_length, self.row.length())?;
         }
         self.row.note(action.events().iter().copied());

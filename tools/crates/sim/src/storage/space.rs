@@ -77,7 +77,7 @@ impl World {
             self.deliver_input(
                 Node::Server(server),
                 process,
-                Input::Worker(WorkerInput::Space { space }),
+                Input::Worker(WorkerInput::from(space)),
             );
         }
     }
