@@ -1,7 +1,7 @@
 //! A full primary admits no write that increases its data, and refuses no read, delete or pop for
 //! lack of space. The consumers of queues may add data until the server is exhausted.
 
-use tandem_protocol::message::{BatchRole, Command, Refusal, Reply};
+use tandem_protocol::message::{Action, BatchRole, Command, Refusal, Reply, Step, StepAction, Ttl};
 use tandem_protocol::row::length_of;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Written;
@@ -37,7 +37,9 @@ impl Invariant for FullRefuses {
                     {
                         true
                     }
-                    Command::Batch(_) => operation.stores(),
+                    Command::Batch(it) => {
+                        operation.stores() || it.batch.steps.iter().any(changes_ttl)
+                    }
                     _ => operation.is_write() && !matches!(operation, Command::Delete { .. }),
                 };
                 if !full || grows {
@@ -48,6 +50,16 @@ impl Invariant for FullRefuses {
             _ => Ok(()),
         }
     }
+}
+
+/// A new TTL rewrites its row, which an exhausted server refuses. An immediate expiry is a delete.
+fn changes_ttl(step: &Step) -> bool {
+    let (StepAction::Update { update, .. } | StepAction::UpdateString { update, .. }) =
+        &step.action
+    else {
+        return false;
+    };
+    matches!(update.action, Action::Expire(ttl, _) if ttl != Ttl::Milliseconds(0))
 }
 
 #[cfg(test)]
