@@ -223,12 +223,14 @@ fn write_file(
     replace().map_err(|error| failure(path, error))
 }
 
-/// Keeps the file readable for the Redis server that will load it, as far as this user may. Another
-/// group does not get the permissions of the former one.
+/// Keeps the file readable for the Redis server that will load it, as far as this user may. With
+/// another group, only the permissions that everybody had are passed on.
 fn inherit_access(file: &File, replaced: &Metadata) -> io::Result<()> {
     let has_group = fchown(file, None, Some(replaced.gid())).is_ok();
-    let mask = if has_group { 0o777 } else { 0o707 };
-    file.set_permissions(Permissions::from_mode(replaced.mode() & mask))?;
+    let mode = replaced.mode();
+    let common = mode & (mode >> 3) & 0o7;
+    let mode = if has_group { mode & 0o777 } else { (mode & 0o700) | (common << 3) | common };
+    file.set_permissions(Permissions::from_mode(mode))?;
     // Only root can give a file away.
     let _ = fchown(file, Some(replaced.uid()), None);
     Ok(())
