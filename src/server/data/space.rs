@@ -27,6 +27,7 @@ use tokio::time::{sleep, timeout};
 use super::context::ServerContext;
 use super::eviction::{self, SpaceExcess};
 use super::space_budget::SharedSpace;
+use super::storage::compaction_retry::CompactionRetry;
 use super::storage::reclaim::{ReclaimTrigger, StoreFootprint};
 use super::thread::WorkerDriver;
 
@@ -273,7 +274,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
     let mut rules = context.access.subscribe();
     let workers = context.metrics.len();
     let mut known: Option<SpaceMeasurement> = None;
-    let mut retry_free_bytes = 0;
+    let mut retry: Option<CompactionRetry> = None;
     let mut next = clock::now();
     let mut trigger = ReclaimTrigger::new(clock::now());
     loop {
@@ -338,11 +339,12 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             let free_bytes = is_low_on_space.then_some(free_bytes);
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, free_bytes));
         }
-        // Compactions otherwise follow checkpoints, and an exhausted server may have none.
+        if awaits_compaction && !previous.awaits_compaction && worker == WorkerId(0) {
+            tracing::error!("compactions do not fit on the disk: delete keys or add capacity");
+        }
         if !awaits_compaction {
-            retry_free_bytes = 0;
-        } else if free_bytes > retry_free_bytes {
-            retry_free_bytes = free_bytes + free_bytes / 4;
+            retry = None;
+        } else if retry.get_or_insert_default().is_due(clock::now(), free_bytes) {
             driver.with(|_, runtime| runtime.engine.retry_compaction());
         }
         reclaim_if_due(&driver, &mut trigger, &context, &space, has_caches);
@@ -350,13 +352,12 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         let shown = |SpaceMeasurement { space, is_exhausted, .. }| {
             (space.level, space.of, space.capacity, space.per_mille() / 10, is_exhausted)
         };
-        if known.map(shown) == Some(shown(measured)) {
+        if known.replace(measured).map(shown) == Some(shown(measured)) {
             continue;
         }
         if worker == WorkerId(0) {
             log_level_change(before, &space);
         }
-        known = Some(measured);
         context.metrics[usize::from(worker.0)].on_space(&space);
         driver.submit(WorkerInput::Space { space, is_exhausted });
     }

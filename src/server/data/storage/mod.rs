@@ -5,11 +5,13 @@
 //!   recovery  holds that data until the process knows whether it may recover from it
 //!   engine    performs the worker's store effects
 //!   writer    the threads that append to the log, write checkpoints and compact tables
-//!   reclaim   decides when to compact a store that has few writes
+//!   reclaim   decides when to compact a store that has few writes, and `compaction_retry` when
+//!             to try again on a full disk
 //!   pool      the threads that read the disk and count keys
 //!   usage     counts stored bytes for quotas
 //! ```
 
+pub mod compaction_retry;
 pub mod engine;
 pub mod namespace_usage;
 pub mod opening;
