@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use super::context::ServerContext;
 use super::eviction::{self, SpaceExcess};
 use super::space_budget::SharedSpace;
-use super::storage::compaction_retry::CompactionRetry;
+use super::storage::compaction_retry::{CompactionRetry, CompactionTurns};
 use super::storage::reclaim::{ReclaimTrigger, StoreFootprint};
 use super::thread::WorkerDriver;
 
@@ -65,6 +65,7 @@ struct SpaceMeasurement {
     is_exhausted: bool,
     /// The cause is a store with more than `RUNS_EXHAUSTED` runs.
     awaits_compaction: bool,
+    is_compacting: bool,
 }
 
 /// What a worker had written when it last measured, or the sum for all workers.
@@ -93,6 +94,7 @@ pub struct SpaceGauge {
     bases: Vec<Mutex<Option<Weak<dyn BaseStore>>>>,
     /// By worker.
     progress: Mutex<Vec<WriteProgress>>,
+    retries: CompactionTurns,
     pub shared: SharedSpace,
 }
 
@@ -111,6 +113,7 @@ impl SpaceGauge {
             stores: server.workers.iter().map(|_| Mutex::default()).collect(),
             bases: server.workers.iter().map(|_| Mutex::default()).collect(),
             progress: Mutex::new(vec![WriteProgress::default(); server.workers.len()]),
+            retries: CompactionTurns::default(),
             shared: SharedSpace::default(),
         }
     }
@@ -247,7 +250,12 @@ impl SpaceGauge {
         if awaits_compaction {
             space.level = SpaceLevel::Hard;
         }
-        Ok(SpaceMeasurement { space, is_exhausted, awaits_compaction })
+        Ok(SpaceMeasurement {
+            space,
+            is_exhausted,
+            awaits_compaction,
+            is_compacting: temporary > 0,
+        })
     }
 }
 
@@ -274,7 +282,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
     let mut rules = context.access.subscribe();
     let workers = context.metrics.len();
     let mut known: Option<SpaceMeasurement> = None;
-    let mut retry: Option<CompactionRetry> = None;
+    let mut retry = CompactionRetry::default();
     let mut next = clock::now();
     let mut trigger = ReclaimTrigger::new(clock::now());
     loop {
@@ -310,8 +318,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         let measuring = context.clone();
         let measure = move || measuring.gauge.measure(previous, progress.idle_backlog);
         let measured = tokio::task::spawn_blocking(measure).await;
-        let measured @ SpaceMeasurement { space, is_exhausted, awaits_compaction } = match measured
-        {
+        let measured = match measured {
             Ok(Ok(measured)) => measured,
             Ok(Err(error)) => {
                 tracing::warn!("{error:#}");
@@ -319,6 +326,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             }
             Err(_) => continue,
         };
+        let SpaceMeasurement { space, is_exhausted, awaits_compaction, is_compacting } = measured;
         if has_caches {
             let bytes = context.gauge.excess(&space).unwrap_or(0);
             let excess = SpaceExcess { bytes, workers: workers as u64 };
@@ -340,11 +348,15 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, free_bytes));
         }
         if awaits_compaction && !previous.awaits_compaction && worker == WorkerId(0) {
-            tracing::error!("compactions do not fit on the disk: delete keys or add capacity");
+            tracing::error!(
+                "compactions do not fit on the disk, so overwrites are rejected too: add capacity, \
+                 or delete keys until the rest fits in the free space"
+            );
         }
         if !awaits_compaction {
-            retry = None;
-        } else if retry.get_or_insert_default().is_due(clock::now(), free_bytes) {
+            retry = CompactionRetry::default();
+        } else if !is_compacting && context.gauge.retries.take(&mut retry, clock::now(), free_bytes)
+        {
             driver.with(|_, runtime| runtime.engine.retry_compaction());
         }
         reclaim_if_due(&driver, &mut trigger, &context, &space, has_caches);
@@ -442,6 +454,7 @@ mod tests {
             stores: (0..2).map(|_| Mutex::default()).collect(),
             bases: (0..2).map(|_| Mutex::default()).collect(),
             progress: Mutex::new(vec![WriteProgress::default(); 2]),
+            retries: CompactionTurns::default(),
             shared: SharedSpace::default(),
         }
     }

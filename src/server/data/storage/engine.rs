@@ -218,7 +218,7 @@ impl WorkerStorage {
                 disk.on_checkpointed(engine.end_checkpoint(log_from), written);
                 Vec::new()
             }
-            DiskEvent::CheckpointPostponed => {
+            DiskEvent::OutOfSpace => {
                 disk.free_log_space(engine.log_from());
                 Vec::new()
             }

@@ -62,8 +62,8 @@ pub enum DiskEvent {
     Synced(u64),
     /// The checkpoint is durable, and covers the log before this file.
     Checkpointed(u64),
-    /// The checkpoint does not fit on the disk, and is retried.
-    CheckpointPostponed,
+    /// A checkpoint or a log file does not fit on the disk, and is retried.
+    OutOfSpace,
     /// The result of an asynchronous read.
     Found(DiskReadResult),
     /// The results of key counts.
@@ -170,7 +170,7 @@ impl DiskThreads {
     }
 
     /// Removes the log files below `file`, which the last checkpoint covers, without waiting for the
-    /// next one. That checkpoint lacks space, and nothing else could free any.
+    /// next one. The disk is full, and nothing else could free space.
     pub fn free_log_space(&mut self, file: u64) {
         if std::mem::replace(&mut self.freed_below, file) != file {
             self.ask(LogWriterTask::Forget(file, None));
@@ -330,6 +330,7 @@ impl WalWriter {
                         tracing::error!(
                             "the disk is full: writes are blocked until space is available: {error}"
                         );
+                        let _ = self.events.send(DiskEvent::OutOfSpace);
                     }
                     self.waiting.push_front(work);
                     break;
@@ -412,7 +413,7 @@ impl WalWriter {
                     Err(BaseStoreError::Full(detail)) if !events.is_closed() => {
                         if !std::mem::replace(&mut put_off, true) {
                             tracing::error!(detail, "checkpoint postponed: the disk is full");
-                            let _ = events.send(DiskEvent::CheckpointPostponed);
+                            let _ = events.send(DiskEvent::OutOfSpace);
                         }
                         std::thread::sleep(FULL_RETRY);
                     }
