@@ -198,7 +198,7 @@ impl SpaceGauge {
     /// Measures the server's space. The server is also full if its checkpoints, which cannot be
     /// refused, will fill it with `backlog`.
     ///
-    /// The output of running compactions makes it neither full nor exhausted, because they soon end.
+    /// The output of running compactions makes it neither full nor exhausted, as they soon end.
     /// It is in the bytes used, so a burst of writes waits instead of being refused.
     fn measure(&self, previous: SpaceMeasurement, backlog: u64) -> Result<SpaceMeasurement> {
         let before = previous.space.level;

@@ -222,8 +222,8 @@ fn deletes_free_a_disk_on_which_no_compaction_fits() {
     });
 }
 
-/// Fills the disk, overwrites the first `keys_max` keys with small values until that is refused too,
-/// and requires that deletes free the disk.
+/// Fills the disk, overwrites the first `keys_max` keys with small values until that is refused
+/// too, and requires that deletes free the disk.
 fn check_overwrites_on_a_full_disk(settings: &[&str], keys_max: u32) {
     let (_cluster, _disk, client) =
         start("48m", &[settings, &["suspect = \"2s\"", "grace = \"2s\""]].concat());

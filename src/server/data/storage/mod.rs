@@ -5,8 +5,7 @@
 //!   recovery  holds that data until the process knows whether it may recover from it
 //!   engine    performs the worker's store effects
 //!   writer    the threads that append to the log, write checkpoints and compact tables
-//!   reclaim   decides when to compact a store that has few writes, and `compaction_retry` when
-//!             to try again on a full disk
+//!   reclaim   decides when to compact a store that has few writes
 //!   pool      the threads that read the disk and count keys
 //!   usage     counts stored bytes for quotas
 //! ```

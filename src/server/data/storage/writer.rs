@@ -169,8 +169,8 @@ impl DiskThreads {
         self.ask(LogWriterTask::Forget(file, written));
     }
 
-    /// Removes the log files below `file`, which the last checkpoint covers, without waiting for the
-    /// next one. The disk is full, and nothing else could free space.
+    /// Removes the log files below `file`, which the last checkpoint covers, without waiting for
+    /// the next one. The disk is full, and nothing else could free space.
     pub fn free_log_space(&mut self, file: u64) {
         if std::mem::replace(&mut self.freed_below, file) != file {
             self.ask(LogWriterTask::Forget(file, None));
