@@ -1,5 +1,6 @@
 //! A full primary admits no write that increases its data, and refuses no read, delete or pop for
-//! lack of space. The consumers of queues may add data until the server is exhausted.
+//! lack of space. The consumers of queues may add data until the server is exhausted. A durable
+//! server then refuses overwrites too.
 
 use tandem_protocol::message::{Action, BatchRole, Command, Refusal, Reply, Step, StepAction, Ttl};
 use tandem_protocol::row::length_of;
@@ -27,6 +28,9 @@ impl Invariant for FullRefuses {
                 }
                 let op = entry.op;
                 Err(format!("{process:?} is full, and admitted op {op} of {set}, which grows"))
+            }
+            Fact::AdmittedPutWhileExhausted { process, set, op } => {
+                Err(format!("{process:?} is exhausted, and admitted the put {op} of {set}"))
             }
             Fact::Answered { process, set, request, answer } => {
                 let full = matches!(answer, Reply::Refused(Refusal::Full { .. }));

@@ -265,6 +265,12 @@ pub enum Fact<'a> {
         key: &'a Key,
         before: Option<usize>,
     },
+    /// A primary whose own server is durable and exhausted admitted a put.
+    AdmittedPutWhileExhausted {
+        process: Process,
+        set: KeySet,
+        op: Op,
+    },
     /// A process dropped the requests of a disconnected client.
     Abandoned {
         process: Process,
@@ -533,6 +539,7 @@ impl GroundTruth {
             | Fact::PageCutByDamage { .. }
             | Fact::EmptyReadCutByDamage { .. }
             | Fact::Admitted { .. }
+            | Fact::AdmittedPutWhileExhausted { .. }
             | Fact::Abandoned { .. }
             | Fact::Invoked { .. }
             | Fact::Ended { .. }

@@ -132,7 +132,7 @@ impl World {
 
     /// Inspects the writes that a full server has admitted since `before`.
     pub(crate) fn probe_admitted_writes(&mut self, server: ServerId, before: Vec<Window>) {
-        let (mut found, mut draining) = (Vec::new(), 0);
+        let (mut found, mut puts, mut draining) = (Vec::new(), Vec::new(), 0);
         for (set, prepared, mut window) in before {
             let Some(running) = self.running(server) else { return };
             let Some(replica) = running.worker.replica(set).filter(|it| it.is_primary()) else {
@@ -169,6 +169,13 @@ impl World {
                         found.push((running.number, set, entry.clone(), key.clone(), length));
                     }
                 }
+                let command = entry.origin.and_then(|_| command_of(running, entry));
+                let is_put = matches!(command, Some(Command::Put { .. }));
+                let stores = entry.changes().any(|change| change.value.is_some());
+                if is_put && stores && self.settings.durable && running.worker.is_exhausted() {
+                    let (process, op) = (running.number, entry.op);
+                    puts.push(Fact::AdmittedPutWhileExhausted { process, set, op });
+                }
                 window.push(entry.clone());
             }
         }
@@ -176,6 +183,7 @@ impl World {
         for (process, set, entry, key, before) in found {
             self.record(Fact::Admitted { process, set, entry: &entry, key: &key, before });
         }
+        puts.into_iter().for_each(|put| self.record(put));
     }
 
     /// Records the digest of every replica whose data corresponds exactly to its position.
