@@ -239,7 +239,12 @@ impl CheckpointWriter {
             let phase = self.checkpoint.phase.clone();
             self.write_each(&phase, &late, |(key, _)| key.len(), shorten).await?;
         }
-        self.late_deadlines.clear();
+        let keys = std::mem::take(&mut self.late_deadlines).len();
+        if keys > 0 {
+            (self.options.warn)(&format!(
+                "commits are slow, so {keys} of the keys may expire seconds later than at the source"
+            ));
+        }
         Ok(())
     }
 

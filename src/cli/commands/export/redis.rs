@@ -15,7 +15,7 @@ use tandem_backup::remote::{RedisServer, RedisTlsFiles};
 use tandem_backup::{BackupError, require_complete};
 use tandem_client::block_on;
 use tandem_redis::follow::FollowCheckpoint;
-use tandem_server::Exit;
+use tandem_server::{Exit, print_stderr};
 
 use crate::command::{ClientTask, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
@@ -207,8 +207,13 @@ fn write_file(
         let directory = target.parent().unwrap_or(Path::new("/"));
         let file = tempfile::NamedTempFile::new_in(directory)?;
         let keys = write(file.as_file())?;
-        if let Ok(replaced) = target.metadata() {
-            inherit_access(file.as_file(), &replaced)?;
+        if let Ok(replaced) = target.metadata()
+            && !inherit_access(file.as_file(), &replaced)?
+        {
+            print_stderr(format_args!(
+                "tandem: warning: cannot keep the owner and group of {}; check that Redis can read it",
+                path.display()
+            ));
         }
         file.as_file().sync_all()?;
         file.persist(&target).map_err(|failure| match failure.error.kind() {
@@ -224,16 +229,16 @@ fn write_file(
 }
 
 /// Keeps the file readable for the Redis server that will load it, as far as this user may. With
-/// another group, only the permissions that everybody had are passed on.
-fn inherit_access(file: &File, replaced: &Metadata) -> io::Result<()> {
+/// another group, only the permissions that everybody had are passed on. Returns whether the
+/// owner and the group are kept.
+fn inherit_access(file: &File, replaced: &Metadata) -> io::Result<bool> {
     let has_group = fchown(file, None, Some(replaced.gid())).is_ok();
     let mode = replaced.mode();
     let common = mode & (mode >> 3) & 0o7;
     let mode = if has_group { mode & 0o777 } else { (mode & 0o700) | (common << 3) | common };
     file.set_permissions(Permissions::from_mode(mode))?;
     // Only root can give a file away.
-    let _ = fchown(file, Some(replaced.uid()), None);
-    Ok(())
+    Ok(fchown(file, Some(replaced.uid()), None).is_ok() && has_group)
 }
 
 /// Like `canonicalize`, but the file need not exist yet.

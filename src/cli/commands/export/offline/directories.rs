@@ -21,7 +21,7 @@ use tandem_server::process::StateDir;
 use super::rows::ReplicaRows;
 
 /// The block cache, and the maximum number of open tables.
-const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 128 << 20, files: 64 };
+const RESOURCES: StoreResourceLimits = StoreResourceLimits::new(128 << 20, 64);
 
 /// Size of the log's next file, which stays empty.
 const FILE_BYTES: u64 = 1 << 20;
