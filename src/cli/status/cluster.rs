@@ -2,8 +2,8 @@
 
 use tandem_protocol::message::Overview;
 use tandem_server::status::{
-    DeploymentRisk, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_EFFECT, STATE_LOST_REMEDY,
-    ToleratedFailures, last_backup, read_only_sets,
+    DeploymentRisk, KeySetCondition, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_EFFECT,
+    STATE_LOST_REMEDY, ToleratedFailures, last_backup, read_only_sets,
 };
 
 use super::servers::time_with_age;
@@ -40,7 +40,9 @@ pub fn tolerance_lines(overview: &Overview) -> String {
         return String::new();
     };
     let zones = zones.map(|zones| format!(", or {}", counted(zones, "zone"))).unwrap_or_default();
-    let mut text = format!("tolerated failures: {}{zones}\n", counted(hosts, "host"));
+    let is_full = KeySetCondition::of_all(overview).contains(&KeySetCondition::Full);
+    let cause = if is_full { ", because full key sets already reject writes" } else { "" };
+    let mut text = format!("tolerated failures: {}{zones}{cause}\n", counted(hosts, "host"));
     for DeploymentRisk { summary, remedy, .. } in DeploymentRisk::find(overview) {
         text += &format!("at risk: {summary} {remedy}\n");
     }

@@ -211,7 +211,7 @@ pub fn space(it: &SpaceUsage) -> String {
         SpaceLevel::Soft => format!("{amount}, filling up"),
         SpaceLevel::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
         SpaceLevel::Hard if it.of == Resource::Disk => {
-            let cause = "FULL with its next checkpoint";
+            let cause = "FULL with its next checkpoint or compaction";
             format!("{amount}, {cause}: rejects writes that add data; free space")
         }
         SpaceLevel::Hard => format!("{amount}, FULL: rejects writes that add data; free space"),

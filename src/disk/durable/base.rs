@@ -12,6 +12,7 @@ use tandem_protocol::types::{Incarnation, KeySet, Op, Record};
 use tandem_replication::partial_copy::PartialCopy;
 use tandem_store::RangeReadPage;
 
+use super::files::DiskSpaceUsage;
 use super::overlay::Overlay;
 pub use super::store::change_files::ChangeBlock;
 pub use super::store::salvage::losses::LostRows;
@@ -230,8 +231,8 @@ pub trait BaseStore: Send + Sync {
     /// The number of overlapping sorted runs, which a read has to search.
     fn runs(&self) -> usize;
 
-    /// Runs a major compaction to free the space of deleted and overwritten records, if the disk
-    /// has enough space for it. This is slow, and nothing waits for it.
+    /// Frees the space of deleted and overwritten records: with a major compaction if that fits on
+    /// the disk, and otherwise table by table. This is slow, and nothing waits for it.
     fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError>;
 
     /// The rows that were lost since the last call. After a restart they are returned again, until
@@ -262,6 +263,10 @@ pub trait BaseStore: Send + Sync {
     }
 }
 
+/// The margin of a major compaction is at most this fraction of the disk, which is less than the
+/// space above `space_high`.
+const MARGIN_DIVISOR: u64 = 16;
+
 /// A request to free the space of deleted and overwritten records.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MajorCompaction {
@@ -270,10 +275,12 @@ pub struct MajorCompaction {
 }
 
 impl MajorCompaction {
-    /// The free space that the new tables need. The estimate is doubled, because a compaction that
-    /// fills the disk also stops the log.
+    /// Whether the new tables fit on `disk`, if all of its `stores` compact at the same time. The
+    /// estimate has a margin, because a compaction that fills the disk also stops the log.
     #[must_use]
-    pub fn needed_bytes(self, stored_bytes: u64) -> u64 {
-        self.live_bytes.map_or(stored_bytes, |live| stored_bytes.min(live.saturating_mul(2)))
+    pub fn fits(self, stored_bytes: u64, disk: DiskSpaceUsage, stores: u64) -> bool {
+        let live = stored_bytes.min(self.live_bytes.unwrap_or(u64::MAX));
+        let margin = live.min(disk.capacity / MARGIN_DIVISOR);
+        disk.used + stores * live + margin <= disk.capacity
     }
 }

@@ -57,7 +57,7 @@ pub use self::overlay::Overlay;
 use self::record::LogRecord;
 pub use self::sizes::{RecountPageRequest, RecountPageResult};
 use self::snapshots::DurableSnapshot;
-pub use self::store::compaction::{RUNS_MAX, RUNS_MAX_WHEN_FULL};
+pub use self::store::compaction::{RUNS_MAX, RUNS_MAX_WHEN_FULL, TABLE_BYTES};
 pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResourceLimits;
 use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, ServerLimits};

@@ -138,7 +138,12 @@ impl ServerContext {
             engine: config.engine(),
             log_file_bytes,
             log_lag_bytes: CHECKPOINT_FILES * lag_file_bytes,
-            store_resources: StoreResourceLimits { cache_bytes: memory.cache, files },
+            store_resources: StoreResourceLimits {
+                cache_bytes: memory.cache,
+                files,
+                stores: server.workers.len() as u64,
+                table_bytes: gauge.table_bytes(),
+            },
             gauge,
             timing: config.timing(),
             idle_after: config.idle_after(),

@@ -16,7 +16,7 @@ use anyhow::{Context as _, Result};
 use tandem_config::Engine;
 use tandem_disk::durable::base::BaseStore;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
-use tandem_disk::durable::{CHECKPOINT_FILES, RUNS_MAX, RUNS_MAX_WHEN_FULL};
+use tandem_disk::durable::{CHECKPOINT_FILES, RUNS_MAX, RUNS_MAX_WHEN_FULL, TABLE_BYTES};
 use tandem_os::clock;
 use tandem_protocol::space::{FreeSpace, Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::Span;
@@ -42,12 +42,15 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3);
 /// together.
 const LOG_SHARE: u64 = 32;
 
+/// The same for a table. That is less than the free space of an exhausted server.
+const TABLE_SHARE: u64 = 64;
+
 /// A log grows by whole files. Before a checkpoint can free any, it may start one for further
 /// entries, and starts one for the checkpoint itself.
 const LOG_FILES_AHEAD: u64 = 2;
 
-/// The smallest size of a log file.
-const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
+/// The smallest size of a log file or a table.
+const FILE_BYTES_MIN: u64 = 1 << 20;
 
 /// With caches, a store gets space for garbage and for a compaction's copy: this multiple of its
 /// live data. A large store is compacted in parts, and needs only a fraction and a fixed amount.
@@ -121,10 +124,20 @@ impl SpaceGauge {
     /// The size of a worker's log files. It is less than `usual` on a small disk, because six or
     /// more files exist at a time.
     pub fn log_file_bytes(&self, usual: u64) -> u64 {
+        self.file_bytes(usual, LOG_SHARE)
+    }
+
+    /// The size of a store's tables. It is less on a small disk, so that a table can be rewritten
+    /// when the disk is full.
+    pub fn table_bytes(&self) -> u64 {
+        self.file_bytes(TABLE_BYTES, TABLE_SHARE)
+    }
+
+    fn file_bytes(&self, usual: u64, divisor: u64) -> u64 {
         let all = files::usage(&self.state).map_or(u64::MAX, |it| it.capacity);
         let capacity = all.min(self.disk_capacity.unwrap_or(u64::MAX));
-        let share = capacity / LOG_SHARE / self.memory.len().max(1) as u64;
-        share.clamp(LOG_FILE_BYTES_MIN.min(usual), usual)
+        let share = capacity / divisor / self.memory.len().max(1) as u64;
+        share.clamp(FILE_BYTES_MIN.min(usual), usual)
     }
 
     /// Whether there is anything to measure.
@@ -375,9 +388,9 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
     }
 }
 
-/// Frees the space of deleted data, unless the second copy of the live data would make the server
-/// nearly full, or full if its usage is high. On a server that is nearly full already, the engine
-/// does this after any deletes.
+/// Frees the space of deleted data. Unless space is short, the second copy of the live data must
+/// not make the server nearly full. On a server that is nearly full already, the engine also does
+/// this after many deletes of any size.
 fn reclaim_if_due(
     driver: &WorkerDriver,
     trigger: &mut ReclaimTrigger,
@@ -403,7 +416,9 @@ fn reclaim_if_due(
         // Otherwise garbage could keep a server just below `space_high` for good.
         let is_short = space.level == SpaceLevel::Soft && trigger.has_garbage(store);
         let fits = has_space || is_short && peak < SpaceLevel::Hard;
-        if (trigger.observe(clock::now(), store) || is_urgent) && fits {
+        let is_due = (trigger.observe(clock::now(), store) || is_urgent) && fits;
+        let has_shrunk = trigger.has_shrunk(store, space.capacity / workers as u64);
+        if is_due || has_shrunk && space.level >= SpaceLevel::Soft {
             runtime.engine.reclaim(machine);
             trigger.on_started(store, has_space);
         }

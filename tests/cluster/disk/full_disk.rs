@@ -156,10 +156,12 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
             let refused = put.code == Some(5) && put.text().contains("server 2 is full");
             refused.then_some(()).ok_or_else(|| format!("{put:?}"))
         });
-        wait::until_contains("disk, FULL", || {
-            disk.take(96);
-            cluster.run(CLIENT, &["status"]).text()
-        });
+        for expected in ["disk, FULL", "0 hosts, because full key sets already reject writes"] {
+            wait::until_contains(expected, || {
+                disk.take(96);
+                cluster.run(CLIENT, &["status"]).text()
+            });
+        }
         disk.give(u64::MAX);
         wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
             let refused = is_refused(&session, "space is free again");
@@ -222,9 +224,37 @@ fn deletes_free_a_disk_on_which_no_compaction_fits() {
     });
 }
 
-/// Fills the disk, overwrites the first `keys_max` keys with small values until that is refused
-/// too, and requires that deletes free the disk.
-fn check_overwrites_on_a_full_disk(settings: &[&str], keys_max: u32) {
+#[test]
+fn deleting_a_part_of_the_keys_frees_their_space() {
+    isolated(|| {
+        let (mut cluster, _disk, client) = start("128m", &["suspect = \"2s\"", "grace = \"2s\""]);
+        let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+        // A compaction that fails causes a brief refusal too.
+        let mut count = 0;
+        wait::until("a full disk", RECOVERY_TIMEOUT, || {
+            while !is_large_refused(&session, count) {
+                count += 1;
+            }
+            (count >= 1_100).then_some(()).ok_or_else(|| format!("{count} keys"))
+        });
+        for number in (0..count).step_by(3) {
+            block_on(session.delete(key(number))).expect("deletes continue");
+        }
+        until_level(&client, |level| level == SpaceLevel::Ok);
+        assert!(!is_refused(&session, "space is free again"));
+
+        until_healthy(&client);
+        cluster.kill(Role::Server(ServerId(1))).expect("a running server");
+        for number in 0..count {
+            let expected = (number % 3 > 0).then(|| noise(number, VALUE_BYTES));
+            assert!(stored_value(&session, key(number)) == expected, "key {number}");
+        }
+    });
+}
+
+/// Fills the disk with values of `bytes`, overwrites the first `keys_max` keys with small values
+/// until that is refused too, and requires that deletes free the disk.
+fn check_overwrites_on_a_full_disk(settings: &[&str], bytes: usize, keys_max: u32) {
     let (_cluster, _disk, client) =
         start("48m", &[settings, &["suspect = \"2s\"", "grace = \"2s\""]].concat());
     let session = client.session().with_timeout(RECOVERY_TIMEOUT);
@@ -242,10 +272,10 @@ fn check_overwrites_on_a_full_disk(settings: &[&str], keys_max: u32) {
     // A compaction that fails causes a brief refusal too.
     let mut count = 0;
     wait::until("a full disk", RECOVERY_TIMEOUT, || {
-        while write(count, u32::MAX, 8_000) {
+        while write(count, u32::MAX, bytes) {
             count += 16;
         }
-        (count >= 3_000).then_some(()).ok_or_else(|| format!("{count} keys"))
+        (count as usize * bytes >= 24_000_000).then_some(()).ok_or_else(|| format!("{count} keys"))
     });
     let refused = (0..20_000).find(|round| !write(16 * round, count.min(keys_max), 1_000));
     assert!(refused.is_some(), "a compaction fits: {:?}", space(&client));
@@ -258,12 +288,12 @@ fn check_overwrites_on_a_full_disk(settings: &[&str], keys_max: u32) {
 
 #[test]
 fn overwrites_leave_the_space_that_deletes_need() {
-    isolated(|| check_overwrites_on_a_full_disk(&[], u32::MAX));
+    isolated(|| check_overwrites_on_a_full_disk(&[], 1_000, u32::MAX));
 }
 
 #[test]
 fn overwrites_leave_the_runs_that_deletes_need() {
-    isolated(|| check_overwrites_on_a_full_disk(&["checkpoint_log = \"512KiB\""], 16));
+    isolated(|| check_overwrites_on_a_full_disk(&["checkpoint_log = \"512KiB\""], 8_000, 16));
 }
 
 #[test]

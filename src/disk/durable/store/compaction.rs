@@ -44,6 +44,9 @@ const LARGE_BYTES: u64 = 64 << 20;
 /// Level 0 is compacted into the next level once it exceeds 1/`SMALL_SHARE` of that level's size.
 const SMALL_SHARE: u64 = 4;
 
+/// The size of the tables that compactions write, unless the disk is small.
+pub const TABLE_BYTES: u64 = 64 << 20;
+
 /// The polling interval of a stalled checkpoint.
 const WAIT: Duration = Duration::from_millis(10);
 
@@ -139,7 +142,14 @@ impl FjallDatabase {
 
     /// Runs the most urgent compaction. Returns false if none is needed.
     pub fn compact_once(&self) -> Result<bool, BaseStoreError> {
-        self.compact(Arc::new(Leveled::default()))
+        self.compact(Arc::new(
+            Leveled::default().with_table_target_size(self.resources.table_bytes),
+        ))
+    }
+
+    /// Compacts all levels into the lowest. Like `compact`, it keeps no old row versions.
+    pub fn compact_all(&self) -> Result<(), BaseStoreError> {
+        self.rows.tree.major_compact(self.resources.table_bytes, SeqNo::MAX).map_err(storage)
     }
 
     /// Compacts until level 0 can take another run.

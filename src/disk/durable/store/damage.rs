@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn only_a_failed_checksum_is_retried_and_only_once() {
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let resources = StoreResourceLimits { cache_bytes: 0, files: 16 };
+        let resources = StoreResourceLimits::new(0, 16);
         let store = FjallStore::open(directory.path(), resources).expect("the directory is new");
         let survives = |error: fn(String) -> BaseStoreError, failures: u32| {
             let attempts = Cell::new(0);

@@ -12,6 +12,7 @@
 //!   "tables"  levels (u8); each: runs (u8); each: tables (u32); each: `ManifestTable`
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::ops::Range;
@@ -44,6 +45,19 @@ pub struct Manifest {
 pub struct ManifestTable {
     pub id: u64,
     pub checksum: u128,
+}
+
+impl ManifestTable {
+    pub fn of(table: &lsm_tree::Table) -> ManifestTable {
+        ManifestTable { id: table.id(), checksum: table.checksum().into_u128() }
+    }
+}
+
+/// A table, and one with some of its rows.
+#[derive(Clone, Copy)]
+pub struct TableReplacement {
+    pub old: ManifestTable,
+    pub new: ManifestTable,
 }
 
 impl Manifest {
@@ -80,18 +94,23 @@ impl Manifest {
         levels.into_iter().flatten().map(tables).collect()
     }
 
-    /// Writes a manifest in which the table `id` has this checksum. The tree must be closed.
+    /// Writes a manifest in which each new table has the place of its old one, if it still has
+    /// that. The tree must be closed.
     ///
     /// # Errors
     /// An I/O error.
-    pub fn set_checksum(mut self, id: u64, checksum: u128) -> io::Result<()> {
-        let old = self.runs().into_iter().flatten().find(|table| table.id == id);
-        let entry =
-            |checksum: u128| [&id.to_le_bytes()[..], &[0], &checksum.to_le_bytes()].concat();
-        let (old, new) = (old.map(|table| entry(table.checksum)), entry(checksum));
-        let tables = &mut self.bytes[self.tables];
-        if let Some(at) = tables.windows(new.len()).position(|it| Some(it) == old.as_deref()) {
-            tables[at..at + new.len()].copy_from_slice(&new);
+    pub fn replace(mut self, replacements: &[TableReplacement]) -> io::Result<()> {
+        let by_id = BTreeMap::from_iter(replacements.iter().map(|it| (it.old.id, it)));
+        let section = &self.bytes[self.tables.clone()];
+        let runs = levels(section).unwrap_or_default().into_iter().flatten();
+        let changes = runs.flat_map(|run| run[4..].chunks(TABLE_BYTES)).filter_map(|entry| {
+            let old = parse_table(entry)?;
+            let replacement = by_id.get(&old.id).filter(|replacement| replacement.old == old)?;
+            Some((self.bytes.element_offset(&entry[0])?, replacement.new))
+        });
+        for (at, ManifestTable { id, checksum }) in Vec::from_iter(changes) {
+            let entry = [&id.to_le_bytes()[..], &[0], &checksum.to_le_bytes()].concat();
+            self.bytes[at..at + entry.len()].copy_from_slice(&entry);
         }
         install(&self.directory, self.number + 1, &self.bytes)
     }

@@ -15,7 +15,8 @@
 //!
 //! Tombstones occupy space until they are compacted into the lowest level. That happens only as
 //! levels grow (`compaction`), so not under a delete-only workload. `reclaim` runs a major
-//! compaction, which temporarily needs free space for a copy of the live records.
+//! compaction, which temporarily needs free space for a copy of the live records. Without that
+//! space, it rewrites single tables (`garbage`).
 //!
 //! On a full disk, the partial output of a failed ingestion or compaction stays until the next
 //! open. The store is therefore reopened, and continues from the state that a restart would
@@ -28,7 +29,8 @@ mod copies;
 pub(super) mod counts_row;
 mod damage;
 mod error;
-mod incremental_sync;
+mod garbage;
+pub(super) mod incremental_sync;
 pub(super) mod manifest;
 mod pins;
 mod recovery;
@@ -40,7 +42,7 @@ mod view;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use tandem_os::clock;
 use tandem_protocol::row::StoredValue;
@@ -57,7 +59,8 @@ use crate::durable::store::compaction::{
     CompactionLock, RUNS_MAX, RUNS_MAX_WHEN_FULL, SpaceBackoff,
 };
 use crate::durable::store::damage::SalvageState;
-use crate::durable::store::error::{from_fjall, io};
+use crate::durable::store::error::io;
+use crate::durable::store::garbage::GarbageBacklog;
 use crate::durable::store::pins::PinnedViews;
 use crate::durable::store::rows::{KEY_MAX, get, page, row_key};
 use crate::durable::store::salvage::losses;
@@ -77,11 +80,19 @@ pub struct FjallStore {
     viewing: Mutex<()>,
     /// The write path of checkpoints and compactions. `None` as for `view`.
     tables: RwLock<Option<FjallDatabase>>,
+    garbage: GarbageBacklog,
     compactions: CompactionLock,
     space_backoff: SpaceBackoff,
     salvages: SalvageState,
     change_files: ChangeFiles,
     repaired_at_open: usize,
+}
+
+/// The locks that keep every other user out of a store.
+struct ReopenLocks<'a> {
+    viewing: MutexGuard<'a, ()>,
+    tables: RwLockWriteGuard<'a, Option<FjallDatabase>>,
+    view: RwLockWriteGuard<'a, Option<Arc<KeyspaceSnapshot>>>,
 }
 
 impl FjallStore {
@@ -90,6 +101,8 @@ impl FjallStore {
     /// # Errors
     /// The store is corrupt or unreadable.
     pub fn open(path: &Path, resources: StoreResourceLimits) -> Result<FjallStore, BaseStoreError> {
+        // The open itself needs some free space.
+        garbage::remove_replaced(path)?;
         let (tables, view) = FjallDatabase::open(path, resources)?;
         let repaired_at_open = tables.repaired_files;
         salvage::remove_unfinished(path)?;
@@ -104,6 +117,7 @@ impl FjallStore {
             pins: Mutex::default(),
             viewing: Mutex::new(()),
             tables,
+            garbage: GarbageBacklog::default(),
             compactions: CompactionLock::default(),
             space_backoff: SpaceBackoff::default(),
             salvages,
@@ -195,20 +209,37 @@ impl FjallStore {
         &self,
         edit: impl FnOnce() -> Result<(), BaseStoreError>,
     ) -> Result<(), BaseStoreError> {
-        let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.reopen_with(self.lock_for_reopen(), edit)
+    }
+
+    fn lock_for_reopen(&self) -> ReopenLocks<'_> {
+        let viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         // This may wait for a long compaction. The view is locked afterwards, so that reads do not
         // wait as well.
-        let mut tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
-        let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        let tables = self.tables.write().unwrap_or_else(PoisonError::into_inner);
+        let view = self.view.write().unwrap_or_else(PoisonError::into_inner);
+        ReopenLocks { viewing, tables, view }
+    }
+
+    fn reopen_with(
+        &self,
+        ReopenLocks { viewing: _viewing, mut tables, mut view }: ReopenLocks<'_>,
+        edit: impl FnOnce() -> Result<(), BaseStoreError>,
+    ) -> Result<(), BaseStoreError> {
         let pins = std::mem::take(&mut *self.pins());
         drop(pins);
         drop(view.take());
         drop(tables.take());
-        let edited = edit();
-        let (opened, seen) = FjallDatabase::open(&self.path, self.resources)?;
-        self.salvages.set_losses(losses::load(&self.path)?);
-        (*tables, *view) = (Some(opened), Some(Arc::new(seen)));
-        edited
+        let edited = self.replace_in_manifest().and_then(|()| edit());
+        let reopened =
+            FjallDatabase::open(&self.path, self.resources).and_then(|(opened, seen)| {
+                self.salvages.set_losses(losses::load(&self.path)?);
+                (*tables, *view) = (Some(opened), Some(Arc::new(seen)));
+                Ok(())
+            });
+        drop((view, tables));
+        let removed = garbage::remove_replaced(&self.path);
+        reopened.and(edited).and(removed)
     }
 
     /// As `read`, but fails instead of reading a gap that the engine does not know yet.
@@ -259,12 +290,21 @@ impl FjallStore {
         }
     }
 
-    fn compact_if_due(&self) -> Result<(), BaseStoreError> {
+    fn wants_compaction(&self) -> bool {
         // A store that is closed because of a full disk has nothing to compact.
-        if !self.with(|tables| Ok(tables.wants_compaction())).unwrap_or(false) {
+        self.with(|tables| Ok(tables.wants_compaction())).unwrap_or(false)
+    }
+
+    fn compact_if_due(&self) -> Result<(), BaseStoreError> {
+        let running = self.wants_compaction().then(|| self.compactions.begin()).flatten();
+        running.map_or(Ok(()), |_running| self.compact_level0_if_due())
+    }
+
+    /// The caller must hold `compactions`.
+    fn compact_level0_if_due(&self) -> Result<(), BaseStoreError> {
+        if !self.wants_compaction() {
             return Ok(());
         }
-        let Some(_running) = self.compactions.begin() else { return Ok(()) };
         match self.with(FjallDatabase::compact_within_level0) {
             Ok(true) => return self.refresh(),
             Ok(false) => {}
@@ -281,16 +321,17 @@ impl FjallStore {
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
         // Deletes may have shrunk the output of the compaction that did not fit.
         self.space_backoff.reset();
-        if self.free_bytes()? < compaction.needed_bytes(self.bytes()) {
-            // There is no space for a major compaction, so compact incrementally.
-            while self.compact_once()? {}
-            return Ok(());
+        let disk = files::usage(&self.path).map_err(io)?;
+        if compaction.fits(self.bytes(), disk, self.resources.stores) {
+            match self.with(FjallDatabase::compact_all) {
+                // Another writer took the space. The existing content is unchanged.
+                Err(BaseStoreError::Full(_)) => self.reopen()?,
+                compacted => return compacted.and_then(|()| self.refresh()),
+            }
         }
-        match self.with(|tables| tables.rows.major_compact().map_err(from_fjall)) {
-            // Another writer took the space. The existing content is unchanged.
-            Err(BaseStoreError::Full(_)) => self.reopen(),
-            merged => merged.and_then(|()| self.refresh()),
-        }
+        self.collect_garbage()?;
+        while self.compact_once()? {}
+        Ok(())
     }
 }
 
@@ -392,11 +433,12 @@ impl BaseStore for FjallStore {
         let viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         self.drop_unpinned_views();
         drop(viewing);
-        self.despite_damage(None, || self.compact_if_due())
+        let merge = || self.resume_garbage_collection().and_then(|()| self.compact_if_due());
+        ignore_full(self.despite_damage(None, merge))
     }
 
     fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
-        self.despite_damage(None, || self.compact_all(compaction))
+        ignore_full(self.despite_damage(None, || self.compact_all(compaction)))
     }
 
     fn runs(&self) -> usize {
@@ -433,6 +475,14 @@ impl BaseStore for FjallStore {
     }
 }
 
+/// A compaction can leave the store closed on a full disk. The next checkpoint reopens it.
+fn ignore_full(compacted: Result<(), BaseStoreError>) -> Result<(), BaseStoreError> {
+    match compacted {
+        Err(BaseStoreError::Full(_)) => Ok(()),
+        compacted => compacted,
+    }
+}
+
 fn closed() -> BaseStoreError {
     BaseStoreError::Full("cannot reopen the store".to_owned())
 }
@@ -455,7 +505,7 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
-    const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
+    const RESOURCES: StoreResourceLimits = StoreResourceLimits::new(1 << 20, 32);
 
     #[test]
     fn reads_do_not_wait_for_a_sync() {

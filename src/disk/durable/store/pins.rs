@@ -22,6 +22,12 @@ pub struct PinnedViews {
     unpinned: Vec<Arc<KeyspaceSnapshot>>,
 }
 
+impl PinnedViews {
+    pub fn is_empty(&self) -> bool {
+        self.pinned.is_empty()
+    }
+}
+
 impl FjallStore {
     /// Never held during I/O, because the worker takes it.
     pub(super) fn pins(&self) -> MutexGuard<'_, PinnedViews> {

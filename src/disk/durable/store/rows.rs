@@ -243,7 +243,7 @@ mod tests {
     const SET: KeySet = KeySet(0);
 
     fn open(directory: &TempDir) -> LayeredStore {
-        let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 64 };
+        let resources = StoreResourceLimits::new(1 << 20, 64);
         let store = FjallStore::open(directory.path(), resources).expect("a usable directory");
         LayeredStore::new(1, Arc::new(store))
     }

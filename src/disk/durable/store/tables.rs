@@ -12,6 +12,7 @@ use tandem_protocol::encoding::{describe, encode_after};
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
 
+use super::compaction::TABLE_BYTES;
 use super::rows::{KEY_MAX, ingest, row_key};
 use super::verify::{SmallFiles, check_closed_store};
 use super::view::KeyspaceSnapshot;
@@ -55,13 +56,25 @@ struct OptionalRow<T> {
     content: T,
 }
 
-/// The memory and file descriptors that a store may use.
+/// The memory, file descriptors and disk space that a store may use.
 #[derive(Clone, Copy, Debug)]
 pub struct StoreResourceLimits {
     /// Size of the block cache.
     pub cache_bytes: u64,
     /// The maximum number of open table files.
     pub files: usize,
+    /// The number of stores on the disk, at least 1. They may all compact at the same time.
+    pub stores: u64,
+    /// The size of the tables that compactions write. It also scales the levels.
+    pub table_bytes: u64,
+}
+
+impl StoreResourceLimits {
+    /// The limits of a store that has a large disk to itself.
+    #[must_use]
+    pub const fn new(cache_bytes: u64, files: usize) -> StoreResourceLimits {
+        StoreResourceLimits { cache_bytes, files, stores: 1, table_bytes: TABLE_BYTES }
+    }
 }
 
 /// An open `fjall` database and its only keyspace.
@@ -74,6 +87,7 @@ pub struct FjallDatabase {
     /// run could shadow newer changes.
     pub writing: Mutex<()>,
     pub fixed_files: SmallFiles,
+    pub resources: StoreResourceLimits,
     /// The number of damaged files that `open` has repaired.
     pub repaired_files: usize,
 }
@@ -136,7 +150,15 @@ impl FjallDatabase {
         let rows = database.keyspace("rows", table_options).map_err(from_fjall)?;
         let fixed_files = SmallFiles::fixed(path)?;
         let writing = Mutex::default();
-        Ok(FjallDatabase { database, rows, directory, writing, fixed_files, repaired_files })
+        Ok(FjallDatabase {
+            database,
+            rows,
+            directory,
+            writing,
+            fixed_files,
+            resources,
+            repaired_files,
+        })
     }
 
     /// Reads the manifest from the disk.

@@ -43,10 +43,8 @@ impl KeyspaceSnapshot {
     pub fn of(rows: &Keyspace) -> Option<KeyspaceSnapshot> {
         let AnyTree::Standard(tree) = &rows.tree else { return None };
         let version = tree.current_version();
-        let describe = |table: &lsm_tree::Table| {
-            let checksum = table.checksum().into_u128();
-            (ManifestTable { id: table.id(), checksum }, table.metadata.key_range.clone())
-        };
+        let describe =
+            |table: &lsm_tree::Table| (ManifestTable::of(table), table.metadata.key_range.clone());
         let listed = version.iter_tables().map(describe).collect();
         let tombstones = version.iter_tables().map(lsm_tree::Table::tombstone_count).sum();
         let runs = version.level(0).map_or(0, |level| level.run_count());

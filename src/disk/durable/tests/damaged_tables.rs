@@ -34,7 +34,7 @@ fn key(number: u32) -> Key {
     Key::from(format!("k{number:04}"))
 }
 
-fn copy_directory(from: &Path, to: &Path) {
+pub fn copy_directory(from: &Path, to: &Path) {
     for entry in fs::read_dir(from).expect("a directory").map(|it| it.expect("an entry")) {
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
@@ -48,7 +48,7 @@ fn copy_directory(from: &Path, to: &Path) {
 
 impl Fixture {
     pub fn open(directory: TempDir, model: ReferenceStore) -> Result<Fixture, EngineOpenError> {
-        let resources = StoreResourceLimits { cache_bytes: 0, files: 16 };
+        let resources = StoreResourceLimits::new(0, 16);
         let store = Arc::new(FjallStore::open(&directory.path().join("store"), resources)?);
         let log = Box::new(FsLogDirectory::open(&directory.path().join("log")).expect("a log"));
         let RecoveredEngine { engine, log, .. } =
@@ -451,7 +451,7 @@ fn without_copies_small_files_are_restored_while_open_and_refused_when_closed() 
         let directory = Fixture::copy_of(&prepared);
         let store = directory.path().join("store");
         fs::remove_file(store.join(name)).expect("the file exists");
-        let resources = StoreResourceLimits { cache_bytes: 0, files: 16 };
+        let resources = StoreResourceLimits::new(0, 16);
         assert!(FjallStore::open(&store, resources).is_err());
         assert_eq!(tables(&directory).len(), 2, "the rows are kept");
     }

@@ -13,6 +13,7 @@ mod counts;
 mod crash_cycles;
 mod damaged_tables;
 mod fake_disk;
+mod garbage;
 mod golden;
 mod interrupted_creation;
 mod limits;
@@ -48,7 +49,7 @@ use super::store::FjallStore;
 use super::{DurableEngine, Overlay, RecoveredEngine, StoreResourceLimits};
 
 const KEY_SETS: u16 = 3;
-const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
+const RESOURCES: StoreResourceLimits = StoreResourceLimits::new(1 << 20, 32);
 /// Small, so that there are many files.
 const FILE_BYTES: u64 = 4 << 10;
 

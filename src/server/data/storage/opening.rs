@@ -228,7 +228,7 @@ mod tests {
     fn every_quarantined_directory_is_kept() {
         let state = tempfile::tempdir().expect("a temporary directory");
         let directory = state.path().join("worker-1");
-        let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
+        let resources = StoreResourceLimits::new(1 << 20, 32);
         let write_loss = || {
             let opened = open(&directory, 1, &ServerLimits::default(), 4 << 10, resources);
             opened.expect("the worker starts").log.write_loss()

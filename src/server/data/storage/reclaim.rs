@@ -9,9 +9,10 @@
 //! for a quiet period that grows with the store.
 //!
 //! Tombstones take little space, but every scan has to skip them, and a queue is never quiet. So
-//! their number is a second trigger, which does not wait.
+//! their number is a second trigger, which does not wait. Neither does the third, for a server that
+//! is short of space: its live data has shrunk by a part of the disk.
 
-use tandem_disk::durable::DurableEngine;
+use tandem_disk::durable::{DurableEngine, RUNS_MAX_WHEN_FULL};
 use tandem_protocol::time::{Span, Time};
 
 /// A compaction is due at this multiple of the space amplification that it can achieve.
@@ -37,6 +38,13 @@ const TOMBSTONES_MIN: u64 = 32 << 10;
 /// A compaction for tombstones rewrites at most this much for each, about the cost of its delete.
 const BYTES_PER_TOMBSTONE: u64 = 512;
 
+/// If space is short, it is reclaimed once this fraction of a worker's share has been deleted.
+/// After less, a garbage collection would rewrite few tables.
+const SHRINK_DIVISOR: u64 = 16;
+
+/// Each request adds a run to level 0. If no compaction fits, the last runs are left to the engine.
+const RUNS_FOR_REQUESTS: usize = RUNS_MAX_WHEN_FULL - 4;
+
 /// A measurement of a durable engine.
 #[derive(Clone, Copy)]
 pub struct StoreFootprint {
@@ -46,14 +54,17 @@ pub struct StoreFootprint {
     /// As `DurableEngine::backlog`.
     backlog: u64,
     tombstones: u64,
+    /// The number of runs in level 0.
+    runs: usize,
 }
 
 impl StoreFootprint {
     /// `None` until all key sets have been recounted after a restart.
     pub fn of(engine: &DurableEngine) -> Option<StoreFootprint> {
         let (stored_bytes, backlog) = (engine.base().bytes(), engine.backlog());
-        let tombstones = engine.base().tombstones();
-        Some(StoreFootprint { stored_bytes, live_bytes: engine.live_bytes()?, backlog, tombstones })
+        let (tombstones, runs) = (engine.base().tombstones(), engine.base().runs());
+        let live_bytes = engine.live_bytes()?;
+        Some(StoreFootprint { stored_bytes, live_bytes, backlog, tombstones, runs })
     }
 
     fn amplification(self) -> f64 {
@@ -72,8 +83,11 @@ pub struct ReclaimTrigger {
     achievable: f64,
     /// Likewise the lowest number of tombstones.
     tombstones_left: u64,
-    /// The last compaction had so little space that the store may have skipped it.
+    /// The last compaction had so little space that the store may have freed only a part.
     lacked_space: bool,
+    /// The most live data since the last compaction started. It starts at the size of the store,
+    /// which includes the data that was deleted before a restart.
+    live_bytes_peak: Option<u64>,
 }
 
 impl ReclaimTrigger {
@@ -85,6 +99,7 @@ impl ReclaimTrigger {
             achievable: 1.0,
             tombstones_left: 0,
             lacked_space: false,
+            live_bytes_peak: None,
         }
     }
 
@@ -115,6 +130,14 @@ impl ReclaimTrigger {
         store.amplification() >= URGENT_FACTOR * self.achievable
     }
 
+    /// Records a measurement, and returns whether enough has been deleted to be reclaimed if space
+    /// is short. `share_bytes` is the capacity of the server divided by its workers.
+    pub fn has_shrunk(&mut self, store: StoreFootprint, share_bytes: u64) -> bool {
+        let peak = self.live_bytes_peak.unwrap_or(store.stored_bytes).max(store.live_bytes);
+        self.live_bytes_peak = Some(peak);
+        store.runs < RUNS_FOR_REQUESTS && peak - store.live_bytes > share_bytes / SHRINK_DIVISOR
+    }
+
     /// Records whether a compaction would make the server nearly full. One that has started in
     /// that state is repeated afterwards, if it has freed nothing.
     pub fn on_space(&mut self, has_space: bool) {
@@ -127,6 +150,7 @@ impl ReclaimTrigger {
         self.lacked_space = !has_space;
         self.achievable = store.amplification();
         self.tombstones_left = store.tombstones;
+        self.live_bytes_peak = Some(store.live_bytes);
     }
 }
 
@@ -170,6 +194,7 @@ mod tests {
                     live_bytes,
                     backlog: self.backlog,
                     tombstones: self.tombstones,
+                    runs: 0,
                 };
                 self.trigger.on_space(self.has_space);
                 let is_due = self.trigger.observe(self.now, store);
@@ -206,6 +231,24 @@ mod tests {
             assert!(store.run(900, 100, 0).is_some());
             assert_eq!(store.run(900, 100, 0), None);
         }
+    }
+
+    #[test]
+    fn each_part_of_the_disk_that_is_deleted_is_reclaimed_once() {
+        let requests = |runs, live_mb: &[u64]| {
+            let mut trigger = ReclaimTrigger::new(Time(0));
+            let is_requested = |live_mb: &u64| {
+                let (stored_bytes, live_bytes) = (600 * MB, live_mb * MB);
+                let store =
+                    StoreFootprint { stored_bytes, live_bytes, backlog: 0, tombstones: 0, runs };
+                let has_shrunk = trigger.has_shrunk(store, 640 * MB);
+                has_shrunk.then(|| trigger.on_started(store, false)).is_some()
+            };
+            Vec::from_iter(live_mb.iter().copied().filter(is_requested))
+        };
+        assert_eq!(requests(0, &[600, 570, 559, 550, 620, 579, 500]), [559, 579, 500]);
+        assert_eq!(requests(0, &[300, 300]), [300], "deleted before a restart");
+        assert_eq!(requests(RUNS_FOR_REQUESTS, &[600, 100]), [0; 0]);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use self::losses::LostRows;
 pub use self::table_file::has_intact_contents;
 use self::table_file::{TableFile, TablePart};
 use super::error::{io, optional, storage};
-use super::manifest::{Manifest, ManifestTable};
+use super::manifest::{Manifest, ManifestTable, TableReplacement};
 use super::tables::{METADATA_START, rows_directory};
 use crate::durable::base::BaseStoreError;
 
@@ -142,7 +142,8 @@ impl SalvagedTable {
         }
         fs::rename(fresh, &path).map_err(io)?;
         persist::sync_directory(persist::parent(&path)).map_err(io)?;
-        manifest.set_checksum(old.id, checksum).map_err(io)
+        let new = ManifestTable { checksum, ..old };
+        manifest.replace(&[TableReplacement { old, new }]).map_err(io)
     }
 }
 

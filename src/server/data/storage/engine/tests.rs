@@ -79,7 +79,7 @@ impl LogDirectory for FillableDirectory {
 }
 
 fn open(directory: &Path, is_full: Arc<AtomicBool>) -> RecoveredEngine {
-    let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
+    let resources = StoreResourceLimits::new(1 << 20, 32);
     let files = FsLogDirectory::open(&directory.join("log")).expect("a private directory");
     let store = FjallStore::open(&directory.join("store"), resources).expect("an intact store");
     let log = Box::new(FillableDirectory { files, is_full });
