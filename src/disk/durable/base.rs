@@ -235,6 +235,11 @@ pub trait BaseStore: Send + Sync {
     /// the disk, and otherwise table by table. This is slow, and nothing waits for it.
     fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError>;
 
+    /// Whether the last `reclaim` had too little space to rewrite some tables.
+    fn has_unreclaimed_tables(&self) -> bool {
+        false
+    }
+
     /// The rows that were lost since the last call. After a restart they are returned again, until
     /// they have been forgotten.
     fn take_losses(&self) -> Vec<LostRows> {

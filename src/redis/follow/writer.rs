@@ -242,7 +242,7 @@ impl CheckpointWriter {
         let keys = std::mem::take(&mut self.late_deadlines).len();
         if keys > 0 {
             (self.options.warn)(&format!(
-                "commits are slow, so {keys} of the keys may expire seconds later than at the source"
+                "commits are slow, so {keys} of the keys may expire later than at the source"
             ));
         }
         Ok(())

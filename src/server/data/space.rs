@@ -165,6 +165,11 @@ impl SpaceGauge {
         (0..self.bases.len()).filter_map(|worker| self.base(worker).as_ref()?.upgrade())
     }
 
+    fn has_unreclaimed_tables(&self, worker: WorkerId) -> bool {
+        let base = self.base(worker.0.into()).as_ref().and_then(Weak::upgrade);
+        base.is_some_and(|base| base.has_unreclaimed_tables())
+    }
+
     fn compaction_bytes(&self) -> u64 {
         self.bases().map(|base| base.compaction_bytes()).sum()
     }
@@ -366,10 +371,12 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
                  or delete keys until the rest fits in the free space"
             );
         }
-        if !awaits_compaction {
+        let awaits_space = is_low_on_space && context.gauge.has_unreclaimed_tables(worker);
+        if is_compacting {
+            // The result may end the need for a retry.
+        } else if !awaits_compaction && !awaits_space {
             retry = CompactionRetry::default();
-        } else if !is_compacting && context.gauge.retries.take(&mut retry, clock::now(), free_bytes)
-        {
+        } else if context.gauge.retries.take(&mut retry, clock::now(), free_bytes) {
             driver.with(|_, runtime| runtime.engine.retry_compaction());
         }
         reclaim_if_due(&driver, &mut trigger, &context, &space, has_caches);
@@ -417,8 +424,10 @@ fn reclaim_if_due(
         let is_short = space.level == SpaceLevel::Soft && trigger.has_garbage(store);
         let fits = has_space || is_short && peak < SpaceLevel::Hard;
         let is_due = (trigger.observe(clock::now(), store) || is_urgent) && fits;
-        let has_shrunk = trigger.has_shrunk(store, space.capacity / workers as u64);
-        if is_due || has_shrunk && space.level >= SpaceLevel::Soft {
+        let share = space.capacity / workers as u64;
+        let has_restarted = trigger.is_restarted(store, share) && space.level >= SpaceLevel::High;
+        let has_shrunk = trigger.has_shrunk(store, share) && space.level >= SpaceLevel::Soft;
+        if is_due || has_restarted || has_shrunk {
             runtime.engine.reclaim(machine);
             trigger.on_started(store, has_space);
         }

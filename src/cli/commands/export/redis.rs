@@ -211,7 +211,7 @@ fn write_file(
             && !inherit_access(file.as_file(), &replaced)?
         {
             print_stderr(format_args!(
-                "tandem: warning: cannot keep the owner and group of {}; check that Redis can read it",
+                "tandem: warning: {} has a new owner or group; check that Redis can read it",
                 path.display()
             ));
         }

@@ -321,6 +321,7 @@ impl FjallStore {
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
         // Deletes may have shrunk the output of the compaction that did not fit.
         self.space_backoff.reset();
+        self.garbage.reset();
         let disk = files::usage(&self.path).map_err(io)?;
         if compaction.fits(self.bytes(), disk, self.resources.stores) {
             match self.with(FjallDatabase::compact_all) {
@@ -439,6 +440,10 @@ impl BaseStore for FjallStore {
 
     fn reclaim(&self, compaction: MajorCompaction) -> Result<(), BaseStoreError> {
         ignore_full(self.despite_damage(None, || self.compact_all(compaction)))
+    }
+
+    fn has_unreclaimed_tables(&self) -> bool {
+        self.garbage.awaits_space()
     }
 
     fn runs(&self) -> usize {

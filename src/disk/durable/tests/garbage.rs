@@ -112,27 +112,57 @@ fn deleted_rows_are_freed_in_proportion() {
         assert!(percent <= percent_max, "{percent}% remain without one in {step} keys");
         assert_eq!(modelled.store.runs(), 1, "no compaction has run");
         modelled.assert_matches(&modelled.store);
-        assert_eq!(modelled.store.scrub(&mut |_| {}).expect("a scrub").damaged, [Path::new(""); 0]);
+        let damaged = modelled.store.scrub(&mut |_| {}).expect("a scrub").damaged;
+        assert!(damaged.is_empty(), "{damaged:?}");
     }
+}
+
+#[test]
+fn tombstones_are_dropped_after_their_values() {
+    let mut modelled = ModelledStore::filled();
+    modelled.delete_every(1);
+    collect(&modelled.store);
+    assert!(modelled.store.tombstones() < 20, "only the emptied tables have one");
 }
 
 #[test]
 fn little_garbage_rewrites_no_table() {
     let mut modelled = ModelledStore::filled();
-    modelled.delete_every(50);
+    modelled.delete_every(100);
     let before = modelled.file_bytes();
     collect(&modelled.store);
     assert_eq!(modelled.file_bytes(), before);
 }
 
 #[test]
-fn a_shadowed_tombstone_is_kept() {
+fn a_tombstone_is_kept_for_an_older_value_even_if_it_is_shadowed() {
     let mut modelled = ModelledStore::filled();
-    modelled.write(None, (0..KEYS).map(|number| (number, number % 2 == 0)));
-    modelled.write(None, (0..KEYS).map(|number| (number, true)));
+    // So few deletes leave the old tables unchanged.
+    let keys = |is_put| {
+        let others = (KEYS..2 * KEYS).map(|number| (number, true));
+        (0..KEYS).step_by(100).map(move |number| (number, is_put)).chain(others)
+    };
+    modelled.write(None, keys(false));
+    modelled.write(None, keys(true));
+    let before = modelled.file_bytes();
     collect(&modelled.store);
-    assert!(modelled.store.tombstones() >= KEYS / 2);
-    assert!(modelled.file_bytes() < KEYS * VALUE_BYTES as u64 * 11 / 10);
+    assert!(modelled.file_bytes() < before * 7 / 10);
+    assert_eq!(modelled.store.tombstones(), KEYS / 100);
+    modelled.assert_matches(&modelled.store);
+}
+
+#[test]
+fn a_collection_without_space_asks_for_a_retry() {
+    let mut modelled = ModelledStore::filled();
+    modelled.delete_every(2);
+    let ModelledStore { directory, store, .. } = modelled;
+    drop(store);
+    for stores in [1 << 32, 1] {
+        let resources = StoreResourceLimits { stores, ..SMALL };
+        let store = FjallStore::open(directory.path(), resources).expect("the store opens");
+        collect(&store);
+        assert_eq!(store.has_unreclaimed_tables(), stores > 1);
+    }
 }
 
 #[test]

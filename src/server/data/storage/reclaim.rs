@@ -12,7 +12,7 @@
 //! their number is a second trigger, which does not wait. Neither does the third, for a server that
 //! is short of space: its live data has shrunk by a part of the disk.
 
-use tandem_disk::durable::{DurableEngine, RUNS_MAX_WHEN_FULL};
+use tandem_disk::durable::{DurableEngine, RUNS_MAX, RUNS_MAX_WHEN_FULL};
 use tandem_protocol::time::{Span, Time};
 
 /// A compaction is due at this multiple of the space amplification that it can achieve.
@@ -39,7 +39,7 @@ const TOMBSTONES_MIN: u64 = 32 << 10;
 const BYTES_PER_TOMBSTONE: u64 = 512;
 
 /// If space is short, it is reclaimed once this fraction of a worker's share has been deleted.
-/// After less, a garbage collection would rewrite few tables.
+/// Each request may read the whole store.
 const SHRINK_DIVISOR: u64 = 16;
 
 /// Each request adds a run to level 0. If no compaction fits, the last runs are left to the engine.
@@ -128,6 +128,13 @@ impl ReclaimTrigger {
     pub fn has_garbage(&mut self, store: StoreFootprint) -> bool {
         self.achievable = self.achievable.min(store.amplification()).max(1.0);
         store.amplification() >= URGENT_FACTOR * self.achievable
+    }
+
+    /// Whether this is the first measurement of a store whose size matters. The estimates cannot
+    /// show what was deleted just before the restart.
+    pub fn is_restarted(&self, store: StoreFootprint, share_bytes: u64) -> bool {
+        let is_large = store.stored_bytes > share_bytes / SHRINK_DIVISOR;
+        self.live_bytes_peak.is_none() && is_large && store.runs <= RUNS_MAX
     }
 
     /// Records a measurement, and returns whether enough has been deleted to be reclaimed if space
@@ -249,6 +256,24 @@ mod tests {
         assert_eq!(requests(0, &[600, 570, 559, 550, 620, 579, 500]), [559, 579, 500]);
         assert_eq!(requests(0, &[300, 300]), [300], "deleted before a restart");
         assert_eq!(requests(RUNS_FOR_REQUESTS, &[600, 100]), [0; 0]);
+    }
+
+    #[test]
+    fn a_restart_counts_once_and_only_while_level_0_has_space() {
+        let mut trigger = ReclaimTrigger::new(Time(0));
+        let bytes = 600 * MB;
+        let store = StoreFootprint {
+            stored_bytes: bytes,
+            live_bytes: bytes,
+            backlog: 0,
+            tombstones: 0,
+            runs: 1,
+        };
+        assert!(!trigger.is_restarted(StoreFootprint { runs: RUNS_MAX + 1, ..store }, bytes));
+        assert!(!trigger.is_restarted(store, 100 * bytes), "other files fill the disk");
+        assert!(trigger.is_restarted(store, bytes));
+        assert!(!trigger.has_shrunk(store, bytes));
+        assert!(!trigger.is_restarted(store, bytes));
     }
 
     #[test]
