@@ -9,7 +9,9 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 use tandem_replication::effect::WorkerInput;
+use tandem_replication::worker::Worker;
 
+use super::storage::engine::WorkerStorage;
 use super::thread::WorkerDriver;
 
 /// The interval between two measurements.
@@ -21,18 +23,19 @@ const PAUSE_FACTOR: u32 = 3;
 
 /// Runs as long as the worker. It does not wake up while the worker is idle and nothing is left to
 /// count.
-pub async fn watch(driver: WorkerDriver) {
+pub async fn watch(driver: WorkerDriver, key_sets: u16) {
     let mut unreadable = BTreeSet::new();
     loop {
         let next = clock::now() + INTERVAL;
-        recount(&driver, next, &mut unreadable).await;
+        recount(&driver, key_sets, next, &mut unreadable).await;
         tokio::time::sleep(next.since(clock::now()).into()).await;
         // A recount that meets a damaged table salvages it.
         driver.inputs(driver.with(|machine, runtime| runtime.engine.new_damage(machine)));
         let (sizes, is_pending) = driver.with(|machine, runtime| {
             let sets = || machine.replicas().iter().map(|it| it.set());
             let sizes = sets().filter_map(|set| Some((set, runtime.engine.size(set)?))).collect();
-            let mut readable = sets().filter(|set| !unreadable.contains(set));
+            let counted = counted_sets(machine, &runtime.engine, key_sets);
+            let mut readable = counted.into_iter().filter(|set| !unreadable.contains(set));
             let engine = runtime.engine.durable();
             (sizes, engine.is_some_and(|it| readable.any(|set| it.page_to_count(set).is_some())))
         });
@@ -43,9 +46,22 @@ pub async fn watch(driver: WorkerDriver) {
     }
 }
 
+/// The worker's key sets, and then all others of unknown size. Those are empty, but the size of
+/// the store's live data is known only with them.
+fn counted_sets(machine: &Worker, storage: &WorkerStorage, key_sets: u16) -> Vec<KeySet> {
+    let is_unknown = |&set: &KeySet| machine.replica(set).is_none() && storage.size(set).is_none();
+    let others = (0..key_sets).map(KeySet).filter(is_unknown);
+    machine.replicas().iter().map(|replica| replica.set()).chain(others).collect()
+}
+
 /// Reads pages for recounts until none is left, or until `end`.
-async fn recount(driver: &WorkerDriver, end: Time, unreadable: &mut BTreeSet<KeySet>) {
-    let sets: Vec<_> = driver.with(|it, _| it.replicas().iter().map(|it| it.set()).collect());
+async fn recount(
+    driver: &WorkerDriver,
+    key_sets: u16,
+    end: Time,
+    unreadable: &mut BTreeSet<KeySet>,
+) {
+    let sets = driver.with(|machine, runtime| counted_sets(machine, &runtime.engine, key_sets));
     for set in sets {
         while clock::now() < end && !unreadable.contains(&set) {
             let page = driver.with(|_, runtime| runtime.engine.durable()?.page_to_count(set));

@@ -243,7 +243,7 @@ fn spawn_tasks(
     spawn_local(metrics::watch(driver.clone(), context.clone(), worker));
     spawn_local(access::watch(driver.clone(), context.access.clone()));
     spawn_local(settings::follow_key_rules(driver.clone(), context.access.clone()));
-    spawn_local(sizes::watch(driver.clone()));
+    spawn_local(sizes::watch(driver.clone(), context.key_sets));
     spawn_local(scrub::run(driver.clone()));
     spawn_local(scrub::report::watch(driver.clone()));
     spawn_local(load::report(driver.clone()));

@@ -111,6 +111,30 @@ fn deleted_data_leaves_a_disk_that_is_just_below_space_high() {
     isolated(|| delete_on_disk_at(89));
 }
 
+/// Each worker's store lacks the key sets of the other, whose sizes it must know too.
+#[test]
+fn deleted_data_leaves_the_disk_of_a_restarted_server_with_two_workers() {
+    let plan = unspawned(1, 4, &["checkpoint_log = \"1MiB\""]);
+    let mut cluster = TestCluster::start(&ClusterSpec { replicas: 1, workers: 2, ..plan });
+    let session = client(&cluster).session().with_timeout(RECOVERY_TIMEOUT);
+    let value = Bytes::from(vec![7; 200_000]);
+    for key in 0..240 {
+        block_on(session.put(key.to_string(), value.clone())).expect("a put");
+    }
+    cluster.crash_and_restart(ServerId(1));
+    until_size(&cluster, 240, 240 * 200_000 + 610);
+    for key in 0..240 {
+        block_on(session.delete(key.to_string())).expect("a delete");
+    }
+    let state = &cluster.config().servers()[0].state;
+    for tables in ["worker-0/store/keyspaces", "worker-1/store/keyspaces"] {
+        wait::until("a small store", Duration::from_secs(60), || {
+            let held = files::held(&state.join(tables)).map_err(|error| error.to_string())?;
+            (held < 10_000_000).then_some(()).ok_or_else(|| format!("{held} bytes"))
+        });
+    }
+}
+
 fn delete_on_disk_at(percent: u64) {
     run("ip", "link set lo up");
     let plan = unspawned(1, 4, &["checkpoint_log = \"4MiB\""]);
